@@ -134,6 +134,8 @@ class Screen(_Rule):
     """Whether it has no state, and each coordinate of its result depends only on that coordinate of the rows."""
     measures_from_zero: ClassVar[bool] = False
     """Whether adding the same vector to all rows changes its choice, because its paper defines it so."""
+    _starts_alone: ClassVar[bool] = False
+    """Whether the ranks of a run that personalises start at their models of learning alone."""
 
     @default
     def anchored(self) -> bool:

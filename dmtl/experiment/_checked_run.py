@@ -27,6 +27,7 @@ from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
 from dmtl.experiment._caches import once
+from dmtl.experiment._defence.bounds import starts_alone
 from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
 from dmtl.experiment._rank_tasks import RankTasks, TaskCache
 from dmtl.experiment.builder import Builder
@@ -452,7 +453,13 @@ class Plan:
         """Wrap the node's method in the last step, outside of its stopping criterion and its tuning."""
         from dmtl.algorithms.wrappers._personalised.method import Personalised  # Other runs need not load it.
 
-        node.algorithm = Personalised(node.algorithm, self.config.rounds, self.topology.size, self._cache.local_fits)
+        node.algorithm = Personalised(
+            node.algorithm,
+            self.config.rounds,
+            self.topology.size,
+            self._cache.local_fits,
+            starts_alone(self.config, self.screen),
+        )
         node.rule.algorithm = node.algorithm  # The rule keeps what it has noted of the method, and so mixes as before.
 
     def _make_tuned_node(self, rank: int) -> Node:

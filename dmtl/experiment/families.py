@@ -71,7 +71,7 @@ _METHODS = (
     _family("mixtures", "a few common models, shared by ranks or by rows", "clustered-fl fedem fedspd ifca"),
 )
 _SCREENS = (
-    _family("coordinate-wise", "each parameter by itself", "meamed median phocas trimmed-mean w-msr"),
+    _family("coordinate-wise", "each parameter by itself", "anchored-median meamed median phocas trimmed-mean w-msr"),
     _family(
         "self-centred",
         "by the distance from the local model",

@@ -15,6 +15,7 @@ COMPONENTS = {
         "nnm": "nnm:NNM",
     },
     "screen": {
+        "anchored-median": "_anchored_median:AnchoredMedian",
         "average": "average:Average",
         "balance": "balance:Balance",
         "bulyan": "bulyan:Bulyan",
@@ -50,6 +51,7 @@ COMPONENTS = {
 """kind -> command-line name -> module:class"""
 
 if TYPE_CHECKING:
+    from dmtl.screens._anchored_median import AnchoredMedian as AnchoredMedian
     from dmtl.screens.arc import ARC as ARC
     from dmtl.screens.average import Average as Average
     from dmtl.screens.balance import Balance as Balance

@@ -53,6 +53,10 @@ class Piped(Screen):
         """Whether the screen is."""
         return self.screen.anchored
 
+    @property
+    def _starts_alone(self) -> bool:  # type: ignore[override]
+        return self.screen._starts_alone
+
     def least_neighbours(self) -> int:
         """Return as many as the most demanding part needs of the rows that the parts before it leave."""
         needed = self.screen.least_neighbours()

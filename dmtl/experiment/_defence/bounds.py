@@ -20,7 +20,7 @@ from dmtl.network.topology import Topology
 if TYPE_CHECKING:
     from dmtl.algorithms.local_steps.fednova_gossip import FedNovaGossip
 
-__all__ = ["defended", "ends_personalised", "exposed", "limit_steps"]
+__all__ = ["defended", "ends_personalised", "exposed", "limit_steps", "starts_alone"]
 
 M = TypeVar("M", bound=Method)
 
@@ -60,6 +60,14 @@ def limit_steps(method: M, screen: Screen, config: Config, longest: int, tasks: 
 def ends_personalised(config: Config) -> bool:
     """Return whether a run is sure to reach the last step of --personalise, which makes other bounds unnecessary."""
     return bool(config.personalise) and not config.seconds
+
+
+def starts_alone(config: Config, screen: Screen) -> bool:
+    """Return whether every rank starts at its model of learning alone.
+
+    That model has seen all rows, so it would spoil the folds of ``--tune``.
+    """
+    return bool(config.personalise) and screen._starts_alone and not (config.tune or config.start_from)
 
 
 def exposed(topology: Topology, byzantine: Collection[int]) -> dict[int, int]:

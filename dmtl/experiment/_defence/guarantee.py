@@ -36,7 +36,7 @@ from dmtl.core._claim import UNHEARD, Claim
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Needs, Vec
 from dmtl.experiment._checked_run import Plan, tasks_of
-from dmtl.experiment._defence.bounds import ends_personalised, exposed
+from dmtl.experiment._defence.bounds import ends_personalised, exposed, starts_alone
 from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment._defence.safeguard import bind_method, screens_itself
 from dmtl.experiment._defence.screen_checks import BEYOND
@@ -56,7 +56,11 @@ PERSONALISED = Claim(
     "any number of ranks may attack; move and error are estimated on the training rows, and can be larger on new ones",
     is_proved=True,
 )
-"""The root of the largest stake of the last step. The error is that of the scores, with their noise."""
+"""The root of the largest stake of ``last_step``. The error is that of the scores, with their noise."""
+PERSONALISED_BY_GROUPS = PERSONALISED._replace(
+    width="personalising moves predictions by less than 1.0 times the error of learning alone"
+)
+"""The same for ``nearest_step``."""
 _ANY_ATTACKERS = "any number of ranks may attack"
 
 
@@ -81,7 +85,8 @@ def assess_guarantee(plan: Plan) -> Guarantee:
     if exposure := method.exposure() or method.broken_sum():
         return Guarantee(weakness=f"{name!r} {exposure.partition('. ')[0].rstrip('.')}")
     if ends_personalised(plan.config) and (screens_itself(plan) or not plan.screen.linear):
-        return Guarantee(PERSONALISED.describe())
+        claim = PERSONALISED_BY_GROUPS if starts_alone(plan.config, plan.screen) else PERSONALISED
+        return Guarantee(claim.describe())
 
     topology = plan.topology
     attackers = exposed(topology, plan.byzantine)

@@ -1,5 +1,6 @@
 """The option ``--personalise``: a rank ends by weighing its neighbours' models against learning alone.
 
-``method`` listens to the rounds of any method, ``last_step`` draws the conclusion, ``geometry`` measures and selects
-models, and ``posterior`` compares priors by their evidence.
+``method`` listens to the rounds of any method, and ``nearest_step`` or ``last_step`` draws the conclusion: the first if
+the ranks have started at their models of learning alone. ``own_rows`` has what both share, ``geometry`` measures and
+selects models, and ``posterior`` compares priors by their evidence.
 """

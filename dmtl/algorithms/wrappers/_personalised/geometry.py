@@ -76,6 +76,19 @@ class Geometry:
         """Estimate the mean squared change of a new row's scores by a ``move`` (d,) of the model."""
         return float(self.measure_slopes(self.get_slopes(move)) + np.square(self.compute_levels(move)).sum())
 
+    def compute_cosines(self, slopes: Block) -> Mat:
+        """Return the correlations (k, k) of the scores that ``slopes`` (k, p, c) give new rows; 0 for zero slopes."""
+        scores = (np.sqrt(self.new_variances) * (self._to_axes @ slopes)).reshape(len(slopes), -1)
+        lengths = np.linalg.norm(scores, axis=1, keepdims=True)
+        directions = scores / np.where(lengths > 0, lengths, 1)
+        cosines: Mat = directions @ directions.T
+        return cosines
+
+    def shorten(self, slopes: Block, largest: float) -> tuple[Block, Vec]:
+        """Return ``slopes`` (k, p, c) whose scores have at most the ``largest`` variance, and the factors (k,)."""
+        factors = np.sqrt(largest / np.maximum(self.measure_slopes(slopes), largest))
+        return factors[:, None, None] * slopes, factors
+
     def find_centre(self, slopes: Block, largest: float) -> Mat:
         """Return the mean (p, c) of the majority of ``slopes`` (k, p, c) that agree best; of two, the shorter.
 
@@ -83,8 +96,7 @@ class Geometry:
         coordinates a little, and in many dimensions that adds up. Distances are taken from half the median, which
         favours the more modest claims.
         """
-        factors = np.sqrt(largest / np.maximum(self.measure_slopes(slopes), largest))
-        shortened = factors[:, None, None] * slopes
+        shortened, _ = self.shorten(slopes, largest)
         rotated = self._to_axes @ shortened
         differences = (rotated - np.median(rotated, axis=0) / 2) * (1 - _CHECKED_DISCOUNT * self._checked)
         order = np.square(differences).sum(axis=(1, 2)).argsort(kind="stable")

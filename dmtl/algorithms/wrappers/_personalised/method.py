@@ -10,6 +10,7 @@ import numpy as np
 
 from dmtl.algorithms._auto.alone import LocalFits, fit_once
 from dmtl.algorithms.wrappers._personalised.last_step import personalise
+from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.values import count_nodes, each, from_batch
 from dmtl.core.likelihood import Likelihood
@@ -31,14 +32,16 @@ class State(NamedTuple):
     sends_models: bool = False
     """Whether the messages of some round were models."""
     is_finished: bool = False
+    first_models: Mat | None = None
+    """(k, d) The first model that has arrived of each neighbour, in a run whose ranks start alone."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Personalised(Wrapped[State]):
-    """A method with a last step on the rank's own rows; see ``last_step``.
+    """A method with a last step on the rank's own rows; see ``nearest_step`` and ``last_step``.
 
-    The method never sees the personalised model. So its messages and states have the same bits as without this wrapper,
-    and a finished run can go on as if it had not ended.
+    The method never sees the personalised model. So from the same start its messages and states have the same bits as
+    without this wrapper, and a finished run can go on as if it had not ended.
     """
 
     inner: Algorithm[Any]
@@ -46,18 +49,25 @@ class Personalised(Wrapped[State]):
     """The length of the run, unless the method terminates earlier."""
     ranks: int
     local_fits: LocalFits = field(compare=False)
+    starts_alone: bool = False
+    """Whether every rank starts at its model of learning alone."""
 
     def __repr__(self) -> str:
         return repr(self.inner)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method."""
+        if self.starts_alone:
+            (local,) = fit_once([task], self.local_fits)
+            x0 = local.model.astype(x0.dtype)
         return self.around(self.inner.init(x0, task, view), task, view)
 
     def around(self, inner: Any, task: Task, view: View) -> State:
         """Return the state around one of the method, before any neighbour is heard."""
         neighbours = len(view.sources)
-        return State(inner.x, inner, np.zeros((neighbours, task.dim), inner.x.dtype), np.zeros(neighbours, np.bool_))
+        models = np.zeros((neighbours, task.dim), inner.x.dtype)
+        first_models = models if self.starts_alone else None
+        return State(inner.x, inner, models, np.zeros(neighbours, np.bool_), first_models=first_models)
 
     def meanwhile(self, state: State, task: Task, view: View) -> State:
         """Let the method compute."""
@@ -70,6 +80,8 @@ class Personalised(Wrapped[State]):
         if received is not None:
             valid = inbox.valid
             models = np.where(valid[:, None], received, state.models)
+            if state.first_models is not None:
+                state = state._replace(first_models=np.where(state.is_heard[:, None], state.first_models, models))
             state = state._replace(models=models, is_heard=state.is_heard | valid, sends_models=True)
         inner = self.inner.step(state.inner, inbox, mix, task, view)
         if inner is not state.inner:
@@ -84,9 +96,12 @@ class Personalised(Wrapped[State]):
         return state._replace(x=each(self._personalise, state._replace(inner=None), task), is_finished=True)
 
     def _personalise(self, state: State, task: Likelihood) -> Vec:
+        (local,) = fit_once([task], self.local_fits)
+        if state.sends_models and state.first_models is not None:
+            first_and_last = [one[state.is_heard].astype(np.float64) for one in (state.first_models, state.models)]
+            return personalise_by_groups(task._train_on_all(), local, *first_and_last).astype(state.x.dtype)
         # Without models of others, that of the method takes their place. It gets the small stake of a ring.
         models = state.models[state.is_heard] if state.sends_models else np.array([state.x, state.x])
-        (local,) = fit_once([task], self.local_fits)
         return personalise(task._train_on_all(), local, models.astype(np.float64), self.ranks).astype(state.x.dtype)
 
     def _get_iterate(self, state: State) -> Vec:

@@ -94,6 +94,11 @@ class Quadratic:
                 break
         return posterior
 
+    def compare(self, means: Block, prior: Mat) -> Vec:
+        """Return the log evidence (a,) of each of the ``means`` (a, p, c) by itself, from this expansion alone."""
+        pairs = zip(means[:, None], prior[:, None], strict=True)
+        return np.array([self._average_once(mean, weights).log_evidence for mean, weights in pairs])
+
     def _average_once(self, means: Block, prior: Mat) -> Posterior:
         spectrum = self._spectrum
         has_noise = self._task.has_noise

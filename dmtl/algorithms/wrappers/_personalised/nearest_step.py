@@ -1,0 +1,132 @@
+"""The last step of a run whose ranks start at their models of learning alone, as with 'anchored-median'.
+
+Theory of operation
+-------------------
+An honest neighbour's first model has not seen this rank's rows, so these rows can judge it without an echo.
+
+1. A first model that fits the rows about as well as the rank's own model is an echo, and its sender is left out.
+2. Each neighbour stands for a group: itself and those whose first models point in a similar direction. The rows
+   compare the groups by the evidence for their mean, which gives each neighbour a weight.
+3. There are three centres. The group's first models show a cluster that the rounds may have blurred. Its last models
+   have also learnt from remoter ranks. The last models of all neighbours serve where few rows cannot select a group.
+4. Each centre is the mean of a prior whose width the rows choose. The posterior means and the best local model are
+   averaged by their evidence, and the level is weighed against that of the neighbours.
+5. The move from the local model is cut at less than the estimated error of that model.
+
+An attacker who knows the rows can pass the first check and forge evidence. So the guarantee rests on the last point
+alone, and holds for all messages and any number of attackers.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from dmtl._mixed.evidence import normalise
+from dmtl.algorithms._auto.alone import LocalFit
+from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
+from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Posterior
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.types import Block, Mask, Mat, Vec
+
+__all__ = ["personalise_by_groups"]
+
+_ECHO_MARGIN = 0.2
+"""An echo has a loss within this share of the way from the local model's training loss to its loss on new rows."""
+_SIMILAR = 0.6
+"""The cosine from which two first models belong to a group with full weight."""
+_FACTORS = np.array([1.0, 1.4])
+"""A task's slopes may be a multiple of a centre, because its neighbours have shrunk their models."""
+_DEVIATION = 0.1
+"""A related task typically deviates from a centre by this share of the variances of noise and centre together."""
+_CLIPPING_STEPS = 3
+
+
+@np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
+def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat) -> Vec:
+    """Return the rank's model (d,), given the finite first and last models (k, d) of its neighbours."""
+    if not len(last_models) or task.dim == task.intercepts:
+        return local.model
+    own = OwnRows(task, local)
+    if not own.error > 0:
+        return local.model
+    geometry = own.geometry
+    last_models = own.centre_classes(last_models)
+    first_slopes = geometry.get_slopes(own.centre_classes(first_models))
+    is_kept = ~_find_echoes(own, first_slopes)
+    if not is_kept.any():
+        return local.model
+
+    first_slopes, first_factors = geometry.shorten(first_slopes[is_kept], own.longest)
+    last_slopes, _ = geometry.shorten(geometry.get_slopes(last_models[is_kept]), own.longest)
+    equal_weights = first_factors / first_factors.sum()  # An implausibly long model counts less.
+    group_weights, selection_cost = _weigh_groups(own, first_slopes, equal_weights)
+    last_centres = [_average_with_clipping(own, last_slopes, weights) for weights in (group_weights, equal_weights)]
+    centres = [np.tensordot(group_weights, first_slopes, 1), *(one - own.estimate_echo(one) for one in last_centres)]
+    related = _fit_related(own, np.array(centres), np.exp([-selection_cost, -selection_cost, 0]) / len(centres))
+    if not task.has_noise:
+        related = _sharpen(own, related)
+    # Averaging k models that are as good as the local one would remove the share k / (k + 1) of its error.
+    neighbours = len(first_slopes)
+    return own.conclude(related, unrelated=0.5, models=last_models, stake=neighbours / (neighbours + 1))
+
+
+def _find_echoes(own: OwnRows, slopes: Block) -> Mask:
+    """Mark the ``slopes`` (k, p, c) that fit the rank's rows too well for models that have not seen them."""
+    task = own.task
+    training_misfit = task.misfit(own.local.model)
+    total_weight = task.training_rows * task._mean_weight()
+    # The evidence of classes and counts is the probability of predicting each row from the earlier ones.
+    new_misfit = own.error * total_weight / 2 if task.has_noise else -own.alone.log_evidence
+    misfits = np.array([task.misfit(own.add_level(one)) for one in slopes])
+    is_echo: Mask = misfits <= training_misfit + _ECHO_MARGIN * (new_misfit - training_misfit)
+    return is_echo
+
+
+def _weigh_groups(own: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
+    """Return the weights (k,) of the neighbours' ``slopes`` (k, p, c), and the log evidence that this choice costs."""
+    memberships = np.clip(own.geometry.compute_cosines(slopes) / _SIMILAR, 0, 1) ** 2
+    np.fill_diagonal(memberships, 1)
+    memberships *= prior
+    memberships /= memberships.sum(axis=1, keepdims=True)
+    means = _FACTORS.mean() * np.tensordot(memberships, slopes, 1)
+    log_evidences = own.around_local.compare(means, _weigh_deviations(own, means))
+    (posterior,), (log_evidence,) = normalise((np.log(prior) + log_evidences)[None])
+    divergence = posterior @ log_evidences - log_evidence  # That of the posterior from the prior.
+    return posterior @ memberships, float(divergence)
+
+
+def _average_with_clipping(own: OwnRows, slopes: Block, weights: Vec) -> Mat:
+    """Return a weighted mean (p, c) of ``slopes`` (k, p, c), in which none pulls harder than the median one."""
+    centre: Mat = np.tensordot(weights, slopes, 1)
+    for _ in range(_CLIPPING_STEPS):
+        distances = np.sqrt(own.geometry.measure_slopes(slopes - centre))
+        order = distances.argsort(kind="stable")
+        # Rounding must not decide on which side of one half an even number of equal weights falls.
+        radius = distances[order][np.searchsorted(weights[order].cumsum(), 0.5 - 1e-9)]
+        clipped_weights = np.where(distances > radius, weights * radius / distances, weights)
+        centre = np.tensordot(clipped_weights / clipped_weights.sum(), slopes, 1)
+    return centre
+
+
+def _fit_related(own: OwnRows, centres: Block, prior: Vec) -> Posterior:
+    """Return the posterior of a task whose slopes lie near one of the ``centres`` (a, p, c)."""
+    means = np.concatenate([factor * centres for factor in _FACTORS])
+    mean_prior = np.tile(prior, len(_FACTORS)) / len(_FACTORS)
+    return own.around_local.average(means, mean_prior[:, None] * _weigh_deviations(own, means))
+
+
+def _sharpen(own: OwnRows, related: Posterior) -> Posterior:
+    """Add what the local model has beyond the mode of a ridge, as far as the neighbours leave the task uncertain.
+
+    Where classes are nearly separable, the mode of a posterior is much vaguer than the best model.
+    """
+    remaining_share = np.fmin(related.uncertainty / own.alone.uncertainty, 1.0)
+    return related._replace(model=related.model + remaining_share * (own.local.model - own.alone.model))
+
+
+def _weigh_deviations(own: OwnRows, means: Block) -> Mat:
+    """Return the prior probabilities (a, r) of the ``RATIOS`` by which a task deviates from each of the ``means``."""
+    signal_ratios = np.fmin(own.geometry.measure_slopes(means) / own.alone.noise_var, RATIOS[-1])
+    weights = RATIOS / (_DEVIATION * (1 + signal_ratios[:, None]) + RATIOS) ** 1.5
+    probabilities: Mat = weights / weights.sum(axis=1, keepdims=True)
+    return probabilities

@@ -1,0 +1,109 @@
+"""What a rank knows without any message, and the parts of a last step that follow from it."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import cast
+
+import numpy as np
+
+from dmtl._mixed.evidence import normalise
+from dmtl.algorithms._auto.alone import LocalFit
+from dmtl.algorithms._relay.limit import limit_move
+from dmtl.algorithms.wrappers._personalised.geometry import Geometry
+from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Posterior, Quadratic
+from dmtl.core._observations import Observations
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.types import Mat, Vec
+
+__all__ = ["OwnRows"]
+
+_ECHO = 0.25
+"""The step against the echo, in fits to the residuals."""
+_LONGEST = 2.0
+"""The largest variance of a neighbour's scores, in variances of the rank's targets."""
+_SPARSE_GAIN = 0.7
+"""About what a ridge gains in log evidence by choosing its strength, which ``LocalFit.log_gain`` has subtracted."""
+
+
+class OwnRows:
+    """A task with its model of learning alone, and with the evidence and the estimated error of that model."""
+
+    def __init__(self, task: Likelihood, local: LocalFit) -> None:
+        self.task = task
+        self.local = local
+        self.geometry = Geometry(task)
+        self.around_local = Quadratic(task, self.geometry, local.model)
+        # As for l2=auto, every share of explained variance is equally probable.
+        ridge_prior = RATIOS / (1 + RATIOS) ** 2
+        no_slopes = np.zeros((1, *self.geometry.shape))
+        self.alone = self.around_local.average(no_slopes, ridge_prior[None] / ridge_prior.sum())
+        self.error = self._estimate_error()
+        """The squared error of the local model on a new row, on the scale of the scores."""
+        target_variance = float(self.geometry.measure_slopes(self.geometry.get_slopes(local.model))) + self.error
+        self.longest = _LONGEST * target_variance
+        """The variance of scores to which a neighbour's slopes are shortened."""
+
+    @property
+    def _lacks_residuals(self) -> bool:
+        """Whether the targets are numbers, and too few to show their noise."""
+        return self.task.has_noise and self.task.training_rows <= 2
+
+    def _estimate_error(self) -> float:
+        task = self.task
+        if self._lacks_residuals:
+            return 2 * task.misfit(np.zeros(task.dim)) / (task.training_rows * task._mean_weight())
+        # The logarithm of a large count has little noise.
+        row_precision = max(float(self.around_local.level_values.sum()) / task.training_rows, 1.0)
+        return self.alone.noise_var / row_precision + self.alone.uncertainty
+
+    def centre_classes(self, models: Mat) -> Mat:
+        """Return ``models`` (k, d) without what they add to the scores of all classes, which changes no prediction."""
+        classes = self.geometry.shape[1]
+        if classes == 1:
+            return models
+        by_class = models.reshape(len(models), -1, classes)
+        centred: Mat = (by_class - by_class.mean(axis=2, keepdims=True)).reshape(models.shape)
+        return centred
+
+    def add_level(self, slopes: Mat) -> Vec:
+        """Return the model (d,) with these ``slopes`` (p, c) and the level of the local model."""
+        return self.geometry.join(slopes, self.geometry.compute_levels(self.local.model))
+
+    def estimate_echo(self, centre: Mat, further_step: float = 0.0) -> Mat:
+        """Return the part (p, c) of the neighbours' slopes that stems from the rank's own rows.
+
+        Numbers and counts can take a ``further_step`` against it.
+        """
+        model = self.add_level(centre)
+        if cast(Observations, self.task._observations(keeps_sparse=True)).family in ("bernoulli", "categorical"):
+            # A local model of classes may separate its rows, and then has no curvature by which to scale a step.
+            return _ECHO * self._around_zero.fit_residuals(model)
+        return (_ECHO + further_step) * self.around_local.fit_residuals(model)
+
+    @cached_property
+    def _around_zero(self) -> Quadratic:
+        return Quadratic(self.task, self.geometry, np.zeros(self.task.dim))
+
+    def conclude(self, related: Posterior, unrelated: float, models: Mat, stake: float) -> Vec:
+        """Average the local model and that of a ``related`` task by their evidence, and limit the move.
+
+        ``unrelated`` is the prior probability of learning alone, and ``models`` (k, d) give the neighbours' level. The
+        squared move is at most the ``stake`` times ``error``.
+        """
+        task = self.task
+        geometry = self.geometry
+        local_model = self.local.model
+        alone_evidence = self.alone.log_evidence + max(self.local.log_gain + _SPARSE_GAIN, 0.0)
+        log_prior = np.log([[unrelated, 1 - unrelated]])
+        (shares,), _ = normalise(log_prior + np.array([alone_evidence, related.log_evidence]))
+        model = local_model + shares[1] * (related.model - local_model)
+        if task.intercepts:
+            offset = np.median(geometry.compute_levels(models), axis=0) - geometry.compute_levels(model)
+            noise_var = self.error if self._lacks_residuals else shares @ [self.alone.noise_var, related.noise_var]
+            around_model = self.around_local if task.has_noise else Quadratic(task, geometry, model)
+            # Rows of classes and counts have other levels under other slopes, so only a related task shares its level.
+            sharing = 1.0 if task.has_noise else shares[1]
+            model[-task.intercepts :] += sharing * around_model.share_level(offset, noise_var)
+        limited = limit_move(local_model, model, stake * self.error, geometry.measure)
+        return limited if np.isfinite(limited).all() else local_model
