@@ -25,7 +25,13 @@ from dmtl.data._shared_rows import has_shared_rows
 from dmtl.data.collective import Collective
 from dmtl.data.partition import MoreTasksError
 from dmtl.experiment._checked_run import Plan, choose_rounds, vary
-from dmtl.experiment._defence.auto_screen import Judging, follows_method, is_auto
+from dmtl.experiment._defence.auto_screen import (
+    Judging,
+    follows_method,
+    has_fixed_length,
+    have_different_tasks,
+    is_auto,
+)
 from dmtl.experiment._defence.choice import choose_defence
 from dmtl.experiment._evaluations import space_evaluations
 from dmtl.experiment._images import with_cnn_defaults, with_image_shape
@@ -156,7 +162,8 @@ def _make_plan(
     last_third = 0
     own_rounds = run.method.planned_rounds or run.method._default_rounds
     if not (config.rounds or config.stream or final_config.stop or own_rounds):
-        tuning_rounds, training_rounds = choose_rounds(run)
+        is_fixed = has_fixed_length(config, run.screen)
+        tuning_rounds, training_rounds = (0, run.config.rounds) if is_fixed else choose_rounds(run)
         final_config = msgspec.structs.replace(final_config, rounds=tuning_rounds + training_rounds)
         last_third = tuning_rounds + 2 * training_rounds // 3
     eval_every = config.eval_every or space_evaluations(run, final_config)
@@ -234,7 +241,8 @@ def _run_stages(
     data = keep_own_rows(data, staged_config, method, network.byzantine)
     feature_map = features.drawn(data.pool.x.shape[1], config.seed) if features and not has_dictionary else None
     width = feature_map(np.zeros((1, data.pool.x.shape[1]))).shape[1] if feature_map else data.pool.x.shape[1]
-    personalises = choose_personalising(staged_config, method, tasks, width, several_tasks and is_auto(config))
+    tasks_differ = have_different_tasks(staged_config, several_tasks)
+    personalises = choose_personalising(staged_config, method, tasks, width, tasks_differ and is_auto(config))
     explanations += [PERSONALISING_NOTE] if personalises and not config.personalise else []
     # Off is stored as the default, so that such a run has the digest that it had before there was this setting.
     staged_config = msgspec.structs.replace(staged_config, personalise=personalises or None)
@@ -271,7 +279,7 @@ def _run_stages(
     def assemble(chosen: Method) -> Plan:
         judging = Judging.SOUND if all(task.held_out_rows for task in tasks) else Judging.IMPOSSIBLE
         with_screen = partial(assemble_with_screen, chosen)
-        return choose_defence(staged_config, chosen, network, several_tasks, judging, with_screen).annotate_plan()
+        return choose_defence(staged_config, chosen, network, tasks_differ, judging, with_screen).annotate_plan()
 
     if not (plan_method := find_planner(method)):
         return assemble(method)

@@ -10,7 +10,7 @@ and no later message can change it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from math import ceil, exp, isfinite, nan
 
 import msgspec
@@ -87,17 +87,18 @@ _GAPS = 1e9
 
 
 def with_rounds(
-    config: Config, method: Method, topology: Topology, conditions: Conditions, byzantine: Collection[int], rows: int
+    config: Config, method: Method, topology: Topology, conditions: Conditions, is_attacked: bool, rows: int
 ) -> Config:
     """Fill in the number of rounds, and a stopping criterion if the ranks can evaluate one together.
 
-    ``rows`` is the largest number of training rows of a rank.
+    ``rows`` is the largest number of training rows of a rank. A run ``is_attacked`` if it has Byzantine ranks, or a
+    defence that expects them.
     """
     stop = config.stop or (FAST if isinstance(method, Accelerable) and method.accelerated else DEFAULT)
     if method._convergence.ends_by_scores and (config.task or {}).get("name") == "hinge":
         stop = config.stop or HINGE
     if config.rounds:
-        tests_convergence = config.tune and (not byzantine or isinstance(method, Local))
+        tests_convergence = config.tune and (not is_attacked or isinstance(method, Local))
         return msgspec.structs.replace(config, stop=stop) if tests_convergence else config
     if config.stream:
         return msgspec.structs.replace(config, rounds=max(1, ceil(rows / config.stream)))
@@ -106,7 +107,7 @@ def with_rounds(
     if isinstance(method, Formed) and method.form == "asynchronous" and not (config.stop or topology.directed):
         return msgspec.structs.replace(config, rounds=_rounds_without_waiting(topology, conditions))
     trusted = isinstance(method, CentralMethod | Local) or not (
-        byzantine or config.compressor or topology.directed or unreliable(conditions, config)
+        is_attacked or config.compressor or topology.directed or unreliable(conditions, config)
     )
     if not (config.stop or (trusted and not config.asynchronous)):
         return msgspec.structs.replace(config, rounds=FIXED)

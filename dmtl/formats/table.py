@@ -13,6 +13,7 @@ from typing import Any
 __all__ = [
     "ARRAYS",
     "FIRST_FORMAT_WITH_BEST_ALONE",
+    "FIRST_FORMAT_WITH_BLIND_DEFENCE",
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
     "FIRST_FORMAT_WITH_FILLED_PLACES",
     "FIRST_FORMAT_WITH_HELD_OUT_SCORES",
@@ -83,6 +84,8 @@ FIRST_FORMAT_WITH_MATCHED_CELLS = 9
 """Before it, the cells of a study each took their own solver and scored their own honest ranks."""
 FIRST_FORMAT_WITH_HELD_OUT_SCORES = 9
 """Before it, 'resilient-mtl' scored on the training rows of a fixed table, unless its settings said otherwise."""
+FIRST_FORMAT_WITH_BLIND_DEFENCE = 9
+"""Before it, ``--screen auto`` took its budget from the attackers, and label skew for one common task."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

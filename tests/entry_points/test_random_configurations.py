@@ -34,7 +34,7 @@ def test_neighbours_that_are_judged_one_by_one_are_not_merged(screen):
 
 def test_auto_chooses_a_screen_that_takes_merged_neighbours():
     settings = {"screen": "bucketing+auto", "data": "synthetic:rows=20", "ranks": 8, "topology": "complete"}
-    assert [spec["name"] for spec in plan(load(settings)).config.screen] == ["bucketing", "trimmed-mean"]
+    assert [spec["name"] for spec in plan(load(settings)).config.screen] == ["bucketing", "anchored-median"]
 
 
 @pytest.mark.parametrize(

@@ -36,14 +36,17 @@ def plan(**settings):
         ({"algorithm": "pdmm"}, "gate-cap-anchor", 0.3),
         ({"algorithm": "pdmm:screened=false"}, "average", 0),
         ({"algorithm": "local", "screen": "ubar"}, "ubar", 0),
-        ({"algorithm": "scaffold-gossip"}, "trimmed-mean", 0),
-        ({"algorithm": "diffusion:0.1", "task": "mlp"}, "trimmed-mean", 0),
-        ({"data": "exam", "tasks": "44-49"}, "trimmed-mean", 0),  # One of these schools has two pupils.
+        ({"algorithm": "scaffold-gossip"}, "median", 0),
+        ({"algorithm": "diffusion:0.1", "task": "mlp"}, "median", 0),
+        ({"data": "exam", "tasks": "44-49"}, "median", 0),  # One of these schools has two pupils.
         ({"partition": "iid", "topology": "ring"}, "median", 0),
         ({"partition": "iid", "topology": "star"}, "gate-cap-anchor", 0.3),
-        ({"algorithm": "fedem", "personalise": None}, "trimmed-mean", 0),
-        ({"algorithm": "pdmm", "personalise": None}, "cs-plus", 0),
-        ({"algorithm": "ditto", "topology": "ring", "byzantine": "0,2", "attack": "alie"}, "gate-cap-anchor", 0.3),
+        ({"algorithm": "fedem", "personalise": None}, "anchored-median", 0),
+        ({"algorithm": "pdmm", "personalise": None}, "anchored-median", 0),
+        ({"algorithm": "ditto", "topology": "ring", "byzantine": "0,2", "attack": "alie"}, "median", 0),
+        ({"data": "digits", "partition": "shards", "personalise": None}, "anchored-median", 0),
+        ({"data": "digits", "partition": "shards", "personalise": None, "test_set": "common"}, "geometric-median", 0),
+        ({"data": "digits", "partition": "iid", "personalise": None}, "median", 0),
     ],
 )
 def test_the_choice_suits_method_graph_and_tasks_and_is_stored(settings, screen, held_out):
@@ -59,6 +62,25 @@ def test_settings_of_an_earlier_format_keep_their_choice(method):
     assert earlier == plan(algorithm=method, format=6, screen="gate-cap-anchor", held_out=0.3).config
 
 
+def test_settings_of_format_8_keep_the_budget_of_their_attackers():
+    attacked = plan(format=8, byzantine="0,2", attack="alie").config
+    assert (attacked.screen, attacked.personalise) == ([{"name": "trimmed-mean", "b": 2}], True)
+
+
+@pytest.mark.parametrize("method", ["diffusion", "laplacian", "ditto", "pdmm", "mocha", "network-lasso"])
+@pytest.mark.parametrize(
+    "settings", [{}, {"personalise": False}, {"partition": "iid"}, {"partition": "iid", "topology": "ring"}]
+)
+def test_the_defence_and_the_length_of_a_run_do_not_depend_on_the_attackers(method, settings):
+    def describe(**attack):
+        config = plan(algorithm=method, rounds=0, **settings, **attack).config
+        return config.algorithm, config.screen, config.held_out, config.personalise, config.stop, config.rounds
+
+    calm = describe()
+    assert calm == describe(byzantine="0,2", attack="alie")
+    assert calm[-2:] == ("", 300)
+
+
 @pytest.mark.parametrize("method", ["pdmm", "mocha", "network-lasso", "fedem"])
 def test_honest_tasks_with_few_rows_keep_their_gain_under_the_screen(method):
     def measure_error(**settings):
@@ -68,8 +90,8 @@ def test_honest_tasks_with_few_rows_keep_their_gain_under_the_screen(method):
     alone = measure_error(algorithm="local:best=true")
     gain = alone - measure_error(algorithm=method, screen="average")
     chosen = plan(algorithm=method, data=WIDE).config.screen
-    assert alone - measure_error(algorithm=method, screen=chosen) > 0.9 * gain > 0
-    assert alone - measure_error(algorithm=method) > 0.8 * gain
+    assert alone - measure_error(algorithm=method, screen=chosen) > 0.8 * gain > 0
+    assert alone - measure_error(algorithm=method) > 0.9 * gain
 
 
 def test_no_gradient_of_a_neighbour_stops_mgda_with_a_clip():

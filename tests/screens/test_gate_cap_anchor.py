@@ -446,16 +446,16 @@ def test_single_precision_gives_the_same_model():
 MULTI = {"data": "synthetic:rows=20,features=3", "ranks": 6, "topology": "complete", "rounds": 3, "personalise": False}
 
 
-def test_auto_is_this_screen_where_ranks_differ_in_task_and_else_the_trimmed_mean():
+def test_auto_is_this_screen_where_ranks_differ_in_task_and_else_the_median():
     several = plan(load({**MULTI, "screen": "auto"})).config
     assert several.screen[0]["name"] == "gate-cap-anchor"
     assert several.held_out == 0.3
     assert "held_out = 0.3" in to_toml(several)
     assert plan(load({**MULTI, "screen": "auto", "held_out": 0.2})).config.held_out == 0.2
     same = plan(load({**MULTI, "screen": "auto", "partition": "iid"})).config
-    assert (same.screen, same.held_out) == ([{"name": "trimmed-mean", "b": 1}], 0.0)
-    attacked = {**MULTI, "screen": "auto", "partition": "iid", "ranks": 9}
-    for topology, among in (("complete", 3), ("exponential", 2)):  # as many as the honest rank with the most has
+    assert (same.screen, same.held_out) == ([{"name": "median"}], 0.0)
+    attacked = {**MULTI, "screen": "auto", "partition": "iid", "ranks": 9, "format": 8}
+    for topology, among in (("complete", 3), ("exponential", 2)):  # Format 8 counted the attackers.
         planned = plan(load({**attacked, "topology": topology, "byzantine": [{"ranks": [0, 1, 5], "attack": "alie"}]}))
         assert planned.config.screen == [{"name": "trimmed-mean", "b": among}]
     piped = plan(load({**MULTI, "screen": "clip:tau=1+auto"})).config

@@ -2,12 +2,16 @@
 
 A method with a screened form takes that form. One that then asks no screen gets none, and keeps all its rows. A run
 stores the choice and not ``auto``.
+
+A real network does not know its attackers, so the choice does not depend on those that a benchmark injects. It takes a
+screen that needs no count, or one whose budget is a fifth of the neighbours.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from enum import Enum, auto
+from math import ceil
 from typing import Any
 
 import numpy as np
@@ -24,12 +28,26 @@ from dmtl.experiment._rank_tasks import RankTasks
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.specs import Spec, make_screen
 from dmtl.experiment.stages.network import Network
-from dmtl.formats.table import FIRST_FORMAT_WITH_SCREEN_BY_METHOD
+from dmtl.formats.table import FIRST_FORMAT_WITH_BLIND_DEFENCE, FIRST_FORMAT_WITH_SCREEN_BY_METHOD
 
-__all__ = ["Judging", "asks_screen", "assess_judging", "describe_graph", "follows_method", "is_auto", "list_candidates"]
+__all__ = [
+    "Judging",
+    "asks_screen",
+    "assess_judging",
+    "describe_graph",
+    "follows_method",
+    "has_fixed_length",
+    "have_different_tasks",
+    "is_auto",
+    "is_blind",
+    "list_candidates",
+]
 
 _JUDGING = "gate-cap-anchor"
 _BUDGETED = ("cs-plus", "gts", "trimmed-mean")
+_EQUAL_PARTITIONS = ("iid", "quantity-skew")
+_ASSUMED_SHARE = 0.2
+"""The share of a rank's neighbours that a budget is set to withstand."""
 
 
 class Judging(Enum):
@@ -51,6 +69,32 @@ def follows_method(config: Config) -> bool:
     return true_format(config) >= FIRST_FORMAT_WITH_SCREEN_BY_METHOD
 
 
+def is_blind(config: Config) -> bool:
+    """Return whether the screen is still to be chosen, and without regard to the attackers."""
+    return is_auto(config) and true_format(config) >= FIRST_FORMAT_WITH_BLIND_DEFENCE
+
+
+def has_fixed_length(config: Config, screen: Screen) -> bool:
+    """Return whether ``auto`` has chosen a ``screen``, and the run gets a number of rounds that no message can change.
+
+    A screened run need not settle, and where ranks may lie they cannot vote on its end.
+    """
+    return is_blind(config) and not (screen.linear or config.tune)
+
+
+def have_different_tasks(config: Config, has_natural_tasks: bool) -> bool:
+    """Return whether the ranks are best served by different models. ``config`` has its partition filled in."""
+    if not is_blind(config):
+        return has_natural_tasks
+    return config.test_set != "common" and _differ_in_rows(config, has_natural_tasks)
+
+
+def _differ_in_rows(config: Config, has_natural_tasks: bool = True) -> bool:
+    partition = (config.partition or {}).get("name")
+    is_skewed = has_natural_tasks if partition == "natural" else partition not in _EQUAL_PARTITIONS
+    return is_skewed or config.shift is not None
+
+
 def asks_screen(method: Method, info: GraphInfo) -> bool:
     """Return whether a method would call a screen, if the run had one."""
     return Needs.UNSCREENED not in find_screened_needs(method, info)
@@ -61,6 +105,10 @@ def list_candidates(
 ) -> list[Spec]:
     """Return the screens that ``auto`` may stand for, beginning with the one that costs honest ranks least."""
     attackers = max(exposed(network.topology, network.byzantine).values(), default=1)
+    if is_blind(config):
+        network = network._replace(byzantine={})
+        degrees = (len(network.topology.sources(rank)) for rank in range(network.topology.size))
+        attackers = max(ceil(_ASSUMED_SHARE * min(degrees)), 1)
     method = method.for_links(network.plain_links)
     can_judge = judging is not Judging.IMPOSSIBLE
     if method.self_contained:
@@ -70,7 +118,14 @@ def list_candidates(
     if method._preferred_screen == "average" or not asks_screen(method, describe_graph(config, network)):
         return [{"name": "average"}]
 
+    if is_blind(config) and config.personalise:
+        return [{"name": "anchored-median"}]
+    if is_blind(config) and config.test_set == "common" and _differ_in_rows(config):
+        return [{"name": "geometric-median"}]  # A median of each parameter loses the classes that few ranks have.
+
     names = _rank_screens(config, method, network, tasks_differ, judging)
+    if is_blind(config):
+        names = ["median" if name == "trimmed-mean" else name for name in names]
     candidates: list[Spec] = [
         {"name": name, "b": attackers} if name in _BUDGETED else {"name": name}
         for name in dict.fromkeys(names)

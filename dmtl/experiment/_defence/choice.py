@@ -9,7 +9,14 @@ from dmtl._inputs.kinds import Kind, mark
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method
 from dmtl.experiment._checked_run import Plan, tasks_of, vary
-from dmtl.experiment._defence.auto_screen import Judging, assess_judging, follows_method, is_auto, list_candidates
+from dmtl.experiment._defence.auto_screen import (
+    Judging,
+    assess_judging,
+    follows_method,
+    is_auto,
+    is_blind,
+    list_candidates,
+)
 from dmtl.experiment._defence.guarantee import Guarantee, assess_guarantee
 from dmtl.experiment._defence.screen_checks import BEYOND
 from dmtl.experiment.config import Config
@@ -73,6 +80,8 @@ def choose_defence(
                 return choose_defence(config, method, network, tasks_differ, ability, assemble)
         guarantee = assess_guarantee(plan)
         defence = Defence(plan, guarantee, "" if plan.screen.linear else _explain(candidate, guarantee))
+        if is_blind(config) and plan.byzantine:  # The choice is that of the same run without its attackers.
+            guarantee = assess_guarantee(vary(plan, byzantine={}))
         if guarantee.bound:
             return defence
         unbounded.append(defence)

@@ -10,7 +10,14 @@ from msgspec.structs import replace
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.core.task import Task
 from dmtl.core.types import Algorithm, Method, Screen
-from dmtl.experiment._defence.auto_screen import asks_screen, describe_graph, follows_method, is_auto
+from dmtl.experiment._defence.auto_screen import (
+    asks_screen,
+    describe_graph,
+    follows_method,
+    has_fixed_length,
+    is_auto,
+    is_blind,
+)
 from dmtl.experiment._defence.bounds import defended, limit_steps
 from dmtl.experiment._defence.budget import infer_budgets
 from dmtl.experiment._defence.powerless import warn_of_powerless
@@ -74,7 +81,9 @@ def learning(
     judges = make("screen", screen_spec).needs_held_out and (not follows_method(config) or asks_screen(method, info))
     validates = can_validate if tasks else judges or method.holds_out
     screen = make_screen([*pre_screens, screen_spec])
-    method = defended(method, screen, topology, byzantine, replace(config, screen=[*pre_screens, screen_spec]))
+    known_attackers = () if is_blind(config) else byzantine
+    is_fixed = has_fixed_length(config, screen)
+    method = defended(method, screen, topology, known_attackers, replace(config, screen=[*pre_screens, screen_spec]))
     folds = None
     fold_warnings: list[str] = []
     if config.tune:
@@ -91,7 +100,7 @@ def learning(
     inferences += explain_knowledge(one.attack for one in byzantine.values())
     # A graph method cannot be bound to a directed graph. check_run refuses that combination below.
     bound = method.on_graph(info) if isinstance(method, GraphMethod) and not topology.directed else method
-    config = with_rounds(config, method, topology, conditions, byzantine, longest)
+    config = with_rounds(config, method, topology, conditions, bool(byzantine) or is_fixed, longest)
     warnings = check_run(bound, screen, topology, conditions, changing, compressor, byzantine, config)
     if wants_defence and not byzantine and (exposure := bound.exposure()):
         warnings.append(f"despite --screen auto, {config.algorithm['name']!r} {exposure}{advise_defence(config)}")

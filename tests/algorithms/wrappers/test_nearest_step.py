@@ -1,0 +1,96 @@
+"""The defence of --screen auto for tasks that differ: 'anchored-median', and the last step by groups."""
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.algorithms._auto.alone import fit_once, learn_alone
+from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
+from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
+from dmtl.screens import AnchoredMedian
+from dmtl.study.runs import run_once
+from tests.algorithms.wrappers.test_personalised import LOSSES, make_tasks
+
+pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
+
+CLUSTERS = {"data": "synthetic:rows=40,features=12,clusters=3", "test": 0.7, "ranks": 15, "topology": "complete"}
+
+
+def measure_error(metric="test_rmse", **settings):
+    run = run_once("", {"rounds": 20, "twin": False, "eval_every": 10**6} | settings)
+    return np.mean([row[metric] for row in run.rows])
+
+
+def compare_with_alone(metric="test_rmse", **settings):
+    alone = measure_error(metric, **settings | {"algorithm": "local:best=true", "rounds": 1})
+    return measure_error(metric, screen="auto", **settings) / alone
+
+
+def test_the_screen_is_the_median_with_a_tie_to_the_first_vector():
+    node = dmtl.plan(dmtl.Config(topology={"name": "complete"}), ranks=5).node(0)
+    screen = AnchoredMedian(tie=0.25)
+    first, later = np.random.default_rng(0).normal(size=(2, 5, node.task.dim))
+    memory = screen(first, node.view.weights, screen.init(node.task, node.view), node.task, node.view).memory
+    mixed = screen(later, node.view.weights, memory, node.task, node.view)
+    np.testing.assert_allclose(mixed.value, 0.75 * np.median(later, axis=0) + 0.25 * first[0])
+    single = screen(later[:2], np.full(2, 0.5), memory, node.task, node.view)
+    np.testing.assert_allclose(single.value, 0.75 * later[0] + 0.25 * first[0])
+    assert not single.trust.any()
+
+
+@pytest.mark.parametrize("screen", ["auto", "median"])
+def test_only_the_anchored_median_starts_at_the_model_of_learning_alone(screen):
+    settings = CLUSTERS | {"algorithm": "laplacian", "screen": screen, "personalise": True}
+    node = dmtl.plan(dmtl.load(settings)).node(0)
+    expected = learn_alone([node.task])[0] if screen == "auto" else np.zeros(node.task.dim)
+    np.testing.assert_array_equal(node.start().x, expected)
+
+
+@pytest.mark.parametrize("kind", LOSSES)
+@pytest.mark.parametrize("count", [1, 2, 7])
+def test_no_messages_move_a_model_beyond_its_stake(kind, count):
+    task = make_tasks(kind)[0]
+    (local,) = fit_once([task], {})
+    own = OwnRows(task, local)
+    rng = np.random.default_rng(count)
+    for scale in (0, 0.3, 3, 1e6, 1e100):
+        first = 0.5 * local.model + 0.1 * rng.normal(size=(count, task.dim))
+        last = scale * rng.normal(size=first.shape)
+        for messages in ((first, last), (last, first), (last, last)):
+            move = personalise_by_groups(task, local, *messages) - local.model
+            assert own.geometry.measure(move) <= own.error * count / (count + 1) * (1 + 1e-9)
+
+
+@pytest.mark.parametrize("kind", LOSSES)
+def test_a_neighbour_that_echoes_the_local_model_is_left_out(kind):
+    task = make_tasks(kind)[0]
+    (local,) = fit_once([task], {})
+    last = np.random.default_rng(0).normal(size=(1, task.dim))
+    np.testing.assert_array_equal(personalise_by_groups(task, local, local.model[None], last), local.model)
+
+
+@pytest.mark.parametrize("method", ["diffusion", "pdmm"])
+@pytest.mark.parametrize("attack", ["sign-flip", "push", "lure"])
+def test_a_minority_of_similar_neighbours_is_enough_under_attack(method, attack):
+    assert compare_with_alone(**CLUSTERS, algorithm=method, byzantine="20%", attack=attack) < 0.85
+
+
+@pytest.mark.parametrize("attack", ["push", "lure"])
+def test_unrelated_tasks_on_a_ring_lose_little_under_attack(attack):
+    unrelated = {"data": "synthetic:rows=40,features=12,clusters=15", "topology": "ring"}
+    assert compare_with_alone(**CLUSTERS | unrelated, algorithm="laplacian", byzantine="20%", attack=attack) < 1.05
+
+
+def test_label_skew_keeps_the_accuracy_of_learning_alone_under_attack():
+    skewed = {"data": "digits", "partition": "shards", "ranks": 5, "topology": "complete", "screen": "auto"}
+    attacked = skewed | {"byzantine": "20%", "attack": "fang-trim"}
+    assert (
+        measure_error("test_error", **attacked) < 0.05 < measure_error("test_error", **attacked | {"screen": "median"})
+    )
+
+
+def test_the_tie_ends_the_drift_of_a_long_run():
+    wide = {"data": "synthetic:rows=10,features=12,clusters=1", "ranks": 10, "topology": "random-regular:d=6"}
+    attacked = wide | {"algorithm": "diffusion", "screen": "auto", "byzantine": "20%", "attack": "drift"}
+    short, long = (measure_error("method_test_rmse", **attacked, rounds=rounds) for rounds in (100, 1000))
+    assert long < 1.03 * short
