@@ -61,7 +61,8 @@ def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, 
     equal_weights = first_factors / first_factors.sum()  # An implausibly long model counts less.
     group_weights, selection_cost = _weigh_groups(own, first_slopes, equal_weights)
     last_centres = [_average_with_clipping(own, last_slopes, weights) for weights in (group_weights, equal_weights)]
-    centres = [np.tensordot(group_weights, first_slopes, 1), *(one - own.estimate_echo(one) for one in last_centres)]
+    first_centre = _average_with_clipping(own, first_slopes, group_weights)
+    centres = [first_centre, *(one - own.estimate_echo(one) for one in last_centres)]
     related = _fit_related(own, np.array(centres), np.exp([-selection_cost, -selection_cost, 0]) / len(centres))
     if not task.has_noise:
         related = _sharpen(own, related)
@@ -89,10 +90,12 @@ def _weigh_groups(own: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
     memberships *= prior
     memberships /= memberships.sum(axis=1, keepdims=True)
     means = _FACTORS.mean() * np.tensordot(memberships, slopes, 1)
-    log_evidences = own.around_local.compare(means, _weigh_deviations(own, means))
-    (posterior,), (log_evidence,) = normalise((np.log(prior) + log_evidences)[None])
-    divergence = posterior @ log_evidences - log_evidence  # That of the posterior from the prior.
-    return posterior @ memberships, float(divergence)
+    log_factors = own.around_local.compare(means, _weigh_deviations(own, means)) - own.alone.log_evidence
+    # Groups whose Bayes factor is far above k^2 count equally, so that forged evidence cannot displace honest groups.
+    log_scores = -np.logaddexp(0, 2 * np.log(len(slopes)) - log_factors)
+    (shares,), (log_total,) = normalise((np.log(prior) + log_scores)[None])
+    divergence = shares @ log_scores - log_total  # That of the shares from the prior.
+    return shares @ memberships, float(divergence)
 
 
 def _average_with_clipping(own: OwnRows, slopes: Block, weights: Vec) -> Mat:
