@@ -329,19 +329,36 @@ def _continue_plan(plan: Plan, rounds_done: int, curves: bool) -> Plan:
     return replace(plan, config=config, last_third=last_third)
 
 
+class _StateWithFirstModels(NodeState):
+    """A state that also keeps the neighbours' first models, which a continued run cannot hear again."""
+
+    personalising: PersonalisedState | None = None
+
+
 def _wrap_state(node: Node, state: NodeState) -> NodeState:
     """Wrap a method's state in those of its stopping criterion and of personalising, if the node has them."""
     outer = node.algorithm
+    earlier = state.personalising if isinstance(state, _StateWithFirstModels) else None
+    state = NodeState(*state)
     for method in (outer.inner, outer) if isinstance(outer, Personalised) else (outer,):
         if isinstance(method, Until | Personalised):
             state = state._replace(model=method.around(state.model, node.task, state.view))
+    if earlier is not None and isinstance(outer, Personalised) and outer.starts_alone:
+        heard = {name: getattr(earlier, name) for name in ("models", "is_heard", "first_models", "sends_models")}
+        if earlier.models.shape == state.model.models.shape:
+            state = state._replace(model=state.model._replace(**heard))
     return state
 
 
 def _unwrap_state(state: NodeState) -> NodeState:
     """Unwrap a method's state from its stopping criterion, so that a run with any other can continue from it."""
     if isinstance(state.model, PersonalisedState):
-        state = state._replace(model=state.model.inner)
+        unwrapped = _unwrap_state(state._replace(model=state.model.inner))
+        if state.model.first_models is None:
+            return unwrapped
+        continuable = _StateWithFirstModels(*unwrapped)
+        continuable.personalising = state.model
+        return continuable
     if not isinstance(state.model, Ending):
         return state
     return state._replace(model=state.model.inner, view=state.view._replace(round=state.model.round))
