@@ -119,7 +119,8 @@ def list_candidates(
         return [{"name": "average"}]
 
     if is_blind(config) and config.personalise:
-        return [{"name": "anchored-median"}]
+        # A method that holds rows out leaves its start at once, so its first messages could hide an echo.
+        return [{"name": "median" if method.holds_out else "anchored-median"}]
     if is_blind(config) and config.test_set == "common" and _differ_in_rows(config):
         return [{"name": "geometric-median"}]  # A median of each parameter loses the classes that few ranks have.
 

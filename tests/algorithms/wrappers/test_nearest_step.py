@@ -57,7 +57,7 @@ def test_no_messages_move_a_model_beyond_its_stake(kind, count):
         first = 0.5 * local.model + 0.1 * rng.normal(size=(count, task.dim))
         last = scale * rng.normal(size=first.shape)
         for messages in ((first, last), (last, first), (last, last)):
-            move = personalise_by_groups(task, local, *messages) - local.model
+            move = personalise_by_groups(task, local, *messages, 10) - local.model
             assert own.geometry.measure(move) <= own.error * count / (count + 1) * (1 + 1e-9)
 
 
@@ -66,7 +66,7 @@ def test_a_neighbour_that_echoes_the_local_model_is_left_out(kind):
     task = make_tasks(kind)[0]
     (local,) = fit_once([task], {})
     last = np.random.default_rng(0).normal(size=(1, task.dim))
-    np.testing.assert_array_equal(personalise_by_groups(task, local, local.model[None], last), local.model)
+    np.testing.assert_array_equal(personalise_by_groups(task, local, local.model[None], last, 10), local.model)
 
 
 @pytest.mark.parametrize("method", ["diffusion", "pdmm"])

@@ -42,8 +42,8 @@ _CLIPPING_STEPS = 3
 
 
 @np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
-def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat) -> Vec:
-    """Return the rank's model (d,), given the finite first and last models (k, d) of its neighbours."""
+def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat, ranks: int) -> Vec:
+    """Return the rank's model (d,), from the finite first and last models (k, d) of its neighbours among ``ranks``."""
     if not len(last_models) or task.dim == task.intercepts:
         return local.model
     own = OwnRows(task, local)
@@ -62,7 +62,8 @@ def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, 
     group_weights, selection_cost = _weigh_groups(own, first_slopes, equal_weights)
     last_centres = [_average_with_clipping(own, last_slopes, weights) for weights in (group_weights, equal_weights)]
     first_centre = _average_with_clipping(own, first_slopes, group_weights)
-    centres = [first_centre, *(one - own.estimate_echo(one) for one in last_centres)]
+    leverage = own.estimate_leverage(len(last_models), ranks)
+    centres = [first_centre, *(one - own.estimate_echo(one, leverage) for one in last_centres)]
     related = _fit_related(own, np.array(centres), np.exp([-selection_cost, -selection_cost, 0]) / len(centres))
     if not task.has_noise:
         related = _sharpen(own, related)
