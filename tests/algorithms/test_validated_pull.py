@@ -37,6 +37,7 @@ def measure_alone():
     return simulate("ring", make_sites(), strength=0).history["test_error"][-1]
 
 
+@pytest.mark.filterwarnings("ignore:beyond the guarantee")
 @pytest.mark.parametrize("private", ["", "head"])
 def test_without_strength_or_without_messages_a_rank_has_the_bits_of_learning_alone_on_all_rows(private):
     sites = [replace(site, settings=MLP("16", batch=16)) for site in make_sites()[:3]]

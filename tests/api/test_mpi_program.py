@@ -153,13 +153,17 @@ def summarise_slowly():
     rank = world().rank
     from dmtl.runtime.mpi import shutdown
 
-    class Late(threading.Timer):
-        """A timer for which twice ``LONGEST`` have passed when it starts."""
+    read_clock = shutdown.read_waiting_clock
+    readings = []
 
-        def start(self):
-            if rank and self.interval <= 2 * shutdown.LONGEST:
-                self.function(*self.args)
-            Path(f"waits-{rank}").touch()
+    def read_late_clock():
+        """For the thread that watches the end of rank 1, twice ``LONGEST`` pass after its first reading."""
+        if not rank or threading.current_thread() is threading.main_thread():
+            return read_clock()
+        readings.append(2 * shutdown.LONGEST if readings else 0.0)
+        if len(readings) == 3:  # The second reading has not ended the wait.
+            Path("waits-1").touch()
+        return readings[-1]
 
     def print_late(*arguments):
         wait_until(Path("waits-1").exists)
@@ -167,7 +171,7 @@ def summarise_slowly():
 
     print_result = _fit._print_result
     _fit._print_result = print_late
-    shutdown.Timer = Late
+    shutdown.read_waiting_clock = read_late_clock
     main()
 
 
