@@ -1,0 +1,71 @@
+"""The table of README.md: the test error of a primal-dual method under attack, on three graphs.
+
+python benchmarks/robustness/topologies.py [--seeds 5]
+
+topologies.md explains the table.
+"""
+
+from __future__ import annotations
+
+import sys
+import warnings
+from pathlib import Path
+from statistics import fmean
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+
+import dmtl
+from benchmarks.harness import parser, table
+from dmtl.experiment.plan import plan_for_runner
+from dmtl.runtime.runner import Runner
+
+PRODUC = {"data": "produc", "tasks": "0-9", "test": 0.7}
+ATTACKERS = (2, 7)
+TOPOLOGIES = ("ring", "random-regular:d=6", "complete")
+ATTACKS = ("push", "lure")
+ROUNDS = 300
+Metrics = list[dict[str, float]]
+
+
+def evaluate_honest_ranks(settings: dict[str, Any], seeds: int) -> Metrics:
+    """Return the final metrics of each honest rank with each seed."""
+    metrics = []
+    for seed in range(seeds):
+        config = dmtl.load(PRODUC | settings | {"seed": seed, "eval_every": 10**6})
+        runner = Runner(plan_for_runner(config), progress=False)
+        states = runner.run(judge=False).states
+        honest = (node for node in runner.nodes if node.view.rank not in ATTACKERS)
+        metrics += [dict(node.algorithm.evaluate(states[node.view.rank].model, node.task)) for node in honest]
+    return metrics
+
+
+def evaluate_attacks(settings: dict[str, Any], seeds: int) -> list[Metrics]:
+    """Return the metrics of 'pdmm' under each attack."""
+    method = settings | {"algorithm": "pdmm", "rounds": ROUNDS}
+    attacked = (method | {"byzantine": [{"ranks": ATTACKERS, "attack": attack}]} for attack in ATTACKS)
+    return [evaluate_honest_ranks(run, seeds) for run in attacked]
+
+
+def format_worst(runs: list[Metrics], name: str = "test_rmse") -> str:
+    """Return the largest of the runs' means of a metric, as a cell of the table."""
+    return f"{max(fmean(rank[name] for rank in metrics) for metrics in runs):.2f}"
+
+
+def main() -> None:
+    flags = parser(__doc__)
+    flags.add_argument("--seeds", type=int, default=5)
+    given = flags.parse_args()
+    warnings.simplefilter("ignore")  # The runs without a screen are meant to fail.
+    alone = format_worst([evaluate_honest_ranks({"algorithm": "local:best=true"}, given.seeds)])
+    rows = []
+    for topology in TOPOLOGIES:
+        undefended = evaluate_attacks({"topology": topology}, given.seeds)
+        defended = evaluate_attacks({"topology": topology, "screen": "auto"}, given.seeds)
+        screened = format_worst(defended, "method_test_rmse")
+        rows.append([f"`{topology}`", alone, format_worst(undefended), screened, format_worst(defended)])
+    print(table(["topology", "learning alone", "no screen", "screen alone", "screened and personalised"], rows))
+
+
+if __name__ == "__main__":
+    main()
