@@ -98,8 +98,9 @@ class Personalised(Wrapped[State]):
     def _personalise(self, state: State, task: Likelihood) -> Vec:
         (local,) = fit_once([task], self.local_fits)
         if state.sends_models and state.first_models is not None:
-            first_and_last = [one[state.is_heard].astype(np.float64) for one in (state.first_models, state.models)]
-            return personalise_by_groups(task._train_on_all(), local, *first_and_last, self.ranks).astype(state.x.dtype)
+            first = state.first_models[state.is_heard].astype(np.float64)
+            last = state.models[state.is_heard].astype(np.float64)
+            return personalise_by_groups(task._train_on_all(), local, first, last, self.ranks).astype(state.x.dtype)
         # Without models of others, that of the method takes their place. It gets the small stake of a ring.
         models = state.models[state.is_heard] if state.sends_models else np.array([state.x, state.x])
         return personalise(task._train_on_all(), local, models.astype(np.float64), self.ranks).astype(state.x.dtype)
