@@ -1,6 +1,6 @@
 """Measure gossip and primal-dual methods with --screen auto, which personalises their models.
 
-    python benchmarks/robustness/personalised.py --data FOLDER [--parts methods others topologies time]
+    python benchmarks/robustness/personalised.py --data FOLDER [--parts methods others lengths time]
 
 FOLDER holds school/school.npz and landmine/landmine.npz (X, y, task), and computer_survey/computer_survey.npz (design,
 rating). personalised.md explains the tables.
@@ -12,6 +12,7 @@ import sys
 import warnings
 from argparse import Namespace
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import process_time
@@ -23,22 +24,24 @@ import numpy as np
 
 import dmtl
 from benchmarks.harness import parser, require_data, say, table
-from benchmarks.robustness.personalised_sets import REAL, SETS, write_tasks
+from benchmarks.robustness.personalised_sets import SETS, write_tasks
 from benchmarks.robustness.screened import BYZANTINE, GRAPHS
 from dmtl.experiment.plan import plan_for_runner
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
 
-METHODS = ("laplacian", "diffusion", "pdmm", "dadmm", "mocha", "network-lasso")
+METHODS = ("laplacian", "pdmm")
 OTHERS = (
+    *("dadmm", "diffusion", "mocha", "network-lasso"),
     *("amtl", "apfl", "ditto", "dmtc", "dmtc-joint", "dpfl", "drom", "fedala", "fedavg-gossip", "fedem"),
     *("fednova-gossip", "fedprox-gossip", "fedspd", "ifca", "laplacian-diffusion", "local-gossip", "mgda"),
     *("model-propagation", "pfedme", "private-coordinate-descent", "resilient-mtl", "scaffold-gossip"),
     *("shared-subspace", "uncertainty-weighted"),
 )
-ATTACKS = {"six neighbours": ("push", "lure"), "ring": ("push", "lure")}
+ATTACKS = ("push", "lure")
+DISGUISE = "benchmarks.robustness.personalised_attack:Disguise"
+EXPOSED_GRAPHS = ("six neighbours", "ring")
 ALONE = {"algorithm": "local:best=true"}
-PRODUC = {"data": "produc", "tasks": "0-9", "test": 0.7}
 Settings = dict[str, Any]
 
 
@@ -63,28 +66,24 @@ def draw_set(name: str, given: Namespace, seeds: int) -> list[Settings]:
 
 
 def compare_methods(given: Namespace) -> str:
-    """Return the table of the six methods on all sets."""
+    """Return the table of the methods on all sets."""
     lines = []
-    shares = []
-    attacked = slice(given.attacked_seeds)
     for name in SETS:
         draws = draw_set(name, given, given.seeds)
-        alone = measure(draws, **ALONE)
-        auto = measure(draws, algorithm="auto")
-        ratios = np.empty((len(METHODS), 1 + len(ATTACKS)))
-        for row, method in zip(ratios, METHODS, strict=True):
+        alone = measure(draws, **ALONE).sum()
+        cells = [[measure(draws, algorithm="auto").sum()]]
+        for method in METHODS:
             settings = {"algorithm": method, "screen": "auto", "rounds": given.rounds}
-            row[0] = measure(draws, **settings).sum() / alone.sum()
-            for column, (graph, attacks) in enumerate(ATTACKS.items(), 1):
-                worst = max(measure(draws[attacked], graph, attack, **settings).sum() for attack in attacks)
-                row[column] = worst / alone[attacked].sum()
-        auto_ratios = np.array([auto.sum() / alone.sum(), auto[attacked].sum() / alone[attacked].sum()])
-        if name in REAL:
-            shares.append((1 - ratios[:, :2]) / (1 - auto_ratios))
-        lines.append([name, *(" / ".join(f"{ratio:.2f}" for ratio in row) for row in (auto_ratios, *ratios))])
+            worst = [max(measure(draws, graph, one, **settings).sum() for one in ATTACKS) for graph in EXPOSED_GRAPHS]
+            cells.append([measure(draws, **settings).sum(), *worst])
+        settings = {"algorithm": METHODS[0], "screen": "auto", "rounds": given.rounds}
+        for defence in (settings, settings | {"screen": "median", "personalise": True}):
+            cells.append([measure(draws, graph, DISGUISE, **defence).sum() for graph in EXPOSED_GRAPHS])
+        lines.append([name, *(" / ".join(f"{error / alone:.2f}" for error in cell) for cell in cells)])
         say(" | ".join(lines[-1]))
-    lines.append(["share of gain", "", *(f"{honest:.0%} / {worst:.0%}" for honest, worst in np.mean(shares, axis=0))])
-    return table(["set", *(f"`{method}`" for method in ("auto", *METHODS))], lines)
+    return table(
+        ["set", *(f"`{method}`" for method in ("auto", *METHODS)), "disguised attack", "the same with `median`"], lines
+    )
 
 
 def compare_others(given: Namespace) -> str:
@@ -93,49 +92,43 @@ def compare_others(given: Namespace) -> str:
     draws = [draw_set(name, given, 1)[0] for name in names]
     alone = measure(draws, **ALONE)
     lines = []
-    for method in OTHERS:
+    for method in sorted(OTHERS):
         errors = measure(draws, attack="push", algorithm=method, screen="auto", rounds=given.rounds)
         lines.append([f"`{method}`", *(f"{ratio:.2f}" for ratio in errors / alone)])
         say(" | ".join(lines[-1]))
     return table(["method", *names], lines)
 
 
-def compare_topologies(given: Namespace) -> str:
-    """Return the mean test RMSE of 'pdmm' on the data of the demonstration."""
-    attackers = (2, 7)
-    method = {"algorithm": "pdmm", "rounds": given.rounds}
-    attacked = method | {"byzantine": [{"ranks": attackers, "attack": "gaussian"}]}
-    runs = {
-        "alone": ALONE,
-        "no attack, `--screen auto`": method | {"screen": "auto"},
-        "attacked, no screen": attacked,
-        "attacked, `--screen auto`": attacked | {"screen": "auto"},
-    }
+def compare_lengths(given: Namespace) -> str:
+    """Return the error after 4,000 rounds over that after 100, under the two attacks that add up."""
+    methods = ("laplacian", "pdmm")
     lines = []
-    for topology in ("ring", "random-regular:d=6", "complete"):
-        lines.append([f"`{topology}`"])
-        for settings in runs.values():
-            draws = [PRODUC | settings | {"topology": topology, "seed": seed} for seed in range(given.seeds)]
-            error = np.mean([rank["test_rmse"] for draw in draws for rank in evaluate(draw, attackers)])
-            lines[-1].append(f"{error:.2f}")
-    return table(["topology", *runs], lines)
+    for name in ("one cluster", "survey", "Produc"):
+        draws = draw_set(name, given, 1)
+        lines.append([name])
+        for method in methods:
+            run = partial(measure, draws, "six neighbours", algorithm=method, screen="auto")
+            ratios = [run(attack, rounds=4000).sum() / run(attack, rounds=100).sum() for attack in ("drift", "push")]
+            lines[-1].append(" / ".join(f"{ratio:.2f}" for ratio in ratios))
+        say(" | ".join(lines[-1]))
+    return table(["set", *(f"`{method}`" for method in methods)], lines)
 
 
 def compare_times(given: Namespace) -> str:
-    """Return the processor time of 300 rounds with their run folder, with the option and without."""
+    """Return the processor time of 100 rounds with their run folder, over that with a plain trimmed mean."""
+    defences = ({"screen": "trimmed-mean"}, {"screen": "trimmed-mean", "personalise": True}, {"screen": "auto"})
     lines = []
     for name in ("School", "Landmine"):
         settings = draw_set(name, given, 1)[0] | {"topology": "random-regular:d=6", "out": str(given.scratch / "run")}
-        settings |= {"algorithm": "laplacian", "screen": "trimmed-mean", "rounds": 300, "overwrite": True}
-        seconds: dict[bool, list[float]] = {False: [], True: []}
-        for is_on in 3 * (False, True):
+        settings |= {"algorithm": "laplacian", "rounds": 100, "overwrite": True}
+        seconds = np.empty((5, len(defences)))
+        for turn, column in np.ndindex(seconds.shape):
             start = process_time()
-            plan = plan_for_runner(dmtl.load(settings | {"personalise": is_on}))
+            plan = plan_for_runner(dmtl.load(settings | defences[column]))
             Runner(plan, files=RunFiles(plan), progress=False).run()
-            seconds[is_on].append(process_time() - start)
-        plain, personalised = map(min, seconds.values())
-        lines.append([name, f"{plain:.2f}", f"{personalised:.2f}", f"{personalised / plain:.2f}"])
-    return table(["set", "seconds without", "seconds with", "ratio"], lines)
+            seconds[turn, column] = process_time() - start
+        lines.append([name, *(f"{ratio:.2f}" for ratio in np.median(seconds[:, 1:] / seconds[:, :1], axis=0))])
+    return table(["set", "with `--personalise`", "`--screen auto`"], lines)
 
 
 def main() -> None:
@@ -143,17 +136,15 @@ def main() -> None:
     parts = {
         "methods": compare_methods,
         "others": compare_others,
-        "topologies": compare_topologies,
+        "lengths": compare_lengths,
         "time": compare_times,
     }
     flags = parser(__doc__, data=True)
     flags.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
-    flags.add_argument("--seeds", type=int, default=5)
-    flags.add_argument("--attacked-seeds", type=int, default=2)
+    flags.add_argument("--seeds", type=int, default=2)
     flags.add_argument("--rounds", type=int, default=40)
     given = flags.parse_args()
-    if given.parts != ["topologies"]:
-        require_data(flags, given)
+    require_data(flags, given)
     warnings.simplefilter("ignore")
     with TemporaryDirectory() as folder:
         given.scratch = Path(folder)
