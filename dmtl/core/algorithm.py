@@ -527,6 +527,9 @@ class Algorithm(Method, Generic[S]):
         """
         return state
 
+    def _prepare(self, tasks: Sequence[Task]) -> None:
+        """Do at once what ``init`` would do for each of these tasks, which have one class and one width."""
+
     def _resume(self, states: Mapping[int, S], gather: GatherHashes) -> None:
         """Take note of the saved states of the ranks of this process. All processes call it before they go on."""
 

@@ -265,9 +265,11 @@ class States(Sequence[NodeState]):
 
 def start_nodes(nodes: Sequence[Node]) -> Sequence[NodeState]:
     """Return the states before round 0. Many nodes form batches, so that the first evaluation is batched too."""
+    batches = form_batches(nodes) if len(nodes) >= _MANY else []
+    for batch in batches:
+        batch.nodes[0].algorithm._prepare([node.task for node in batch.nodes])
     states = {node.view.rank: node.start() for node in nodes}
     indices = {rank: index for index, rank in enumerate(states)}
-    batches = form_batches(nodes) if len(nodes) >= _MANY else []
     if not batches:
         return list(states.values())
     in_batches = [batch.batch_initial_states([states.pop(node.view.rank) for node in batch.nodes]) for batch in batches]

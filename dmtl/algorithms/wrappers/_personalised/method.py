@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, cast
 
@@ -54,6 +54,10 @@ class Personalised(Wrapped[State]):
 
     def __repr__(self) -> str:
         return repr(self.inner)
+
+    def _prepare(self, tasks: Sequence[Task]) -> None:
+        if self.starts_alone:  # Least squares is fitted faster for many tasks at once.
+            fit_once(tasks, self.local_fits)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method."""
