@@ -19,7 +19,7 @@ import numpy as np
 
 from dmtl.algorithms._auto.alone import LocalFit
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
-from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
+from dmtl.algorithms.wrappers._personalised.own_rows import examine_own_rows
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Posterior, Quadratic
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Vec
@@ -48,10 +48,8 @@ def _compute_stake(models: int, leverage: float) -> float:
 @np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
 def personalise(task: Likelihood, local: LocalFit, models: Mat, ranks: int) -> Vec:
     """Return the rank's model (d,), given the finite ``models`` (k, d) of its neighbours among so many ``ranks``."""
-    if not len(models) or task.dim == task.intercepts:
-        return local.model
-    own = OwnRows(task, local)
-    if not own.error > 0:
+    own = examine_own_rows(task, local, len(models))
+    if own is None:
         return local.model
     geometry = own.geometry
     models = own.centre_classes(models)

@@ -23,7 +23,7 @@ import numpy as np
 
 from dmtl._mixed.evidence import normalise
 from dmtl.algorithms._auto.alone import LocalFit
-from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
+from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows, examine_own_rows
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Posterior
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Block, Mask, Mat, Vec
@@ -44,10 +44,8 @@ _CLIPPING_STEPS = 3
 @np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
 def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat, ranks: int) -> Vec:
     """Return the rank's model (d,), from the finite first and last models (k, d) of its neighbours among ``ranks``."""
-    if not len(last_models) or task.dim == task.intercepts:
-        return local.model
-    own = OwnRows(task, local)
-    if not own.error > 0:
+    own = examine_own_rows(task, local, len(last_models))
+    if own is None:
         return local.model
     geometry = own.geometry
     last_models = own.centre_classes(last_models)

@@ -16,7 +16,7 @@ from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["OwnRows"]
+__all__ = ["OwnRows", "examine_own_rows"]
 
 _ECHO = 0.25
 _ECHO_GROWTH = 6.0
@@ -109,3 +109,11 @@ class OwnRows:
             model[-task.intercepts :] += sharing * around_model.share_level(offset, noise_var)
         limited = limit_move(local_model, model, stake * self.error, geometry.measure)
         return limited if np.isfinite(limited).all() else local_model
+
+
+def examine_own_rows(task: Likelihood, local: LocalFit, neighbours: int) -> OwnRows | None:
+    """Return what the rank knows, or None if it keeps its local model for lack of neighbours, slopes or any error."""
+    if not neighbours or task.dim == task.intercepts:
+        return None
+    own = OwnRows(task, local)
+    return own if own.error > 0 else None
