@@ -343,11 +343,10 @@ def _wrap_state(node: Node, state: NodeState) -> NodeState:
     for method in (outer.inner, outer) if isinstance(outer, Personalised) else (outer,):
         if isinstance(method, Until | Personalised):
             state = state._replace(model=method.around(state.model, node.task, state.view))
-    if earlier is not None and isinstance(outer, Personalised) and outer.starts_alone:
-        heard = {name: getattr(earlier, name) for name in ("models", "is_heard", "first_models", "sends_models")}
-        if earlier.models.shape == state.model.models.shape:
-            state = state._replace(model=state.model._replace(**heard))
-    return state
+    starts_alone = isinstance(outer, Personalised) and outer.starts_alone
+    if earlier is None or not starts_alone or earlier.models.shape != state.model.models.shape:
+        return state
+    return state._replace(model=earlier._replace(x=state.model.x, inner=state.model.inner, is_finished=False))
 
 
 def _unwrap_state(state: NodeState) -> NodeState:
