@@ -15,10 +15,8 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-import dmtl
 from benchmarks.harness import parser, table
-from dmtl.experiment.plan import plan_for_runner
-from dmtl.runtime.runner import Runner
+from benchmarks.robustness.personalised import evaluate
 
 PRODUC = {"data": "produc", "tasks": "0-9", "test": 0.7}
 ATTACKERS = (2, 7)
@@ -30,14 +28,7 @@ Metrics = list[dict[str, float]]
 
 def evaluate_honest_ranks(settings: dict[str, Any], seeds: int) -> Metrics:
     """Return the final metrics of each honest rank with each seed."""
-    metrics = []
-    for seed in range(seeds):
-        config = dmtl.load(PRODUC | settings | {"seed": seed, "eval_every": 10**6})
-        runner = Runner(plan_for_runner(config), progress=False)
-        states = runner.run(judge=False).states
-        honest = (node for node in runner.nodes if node.view.rank not in ATTACKERS)
-        metrics += [dict(node.algorithm.evaluate(states[node.view.rank].model, node.task)) for node in honest]
-    return metrics
+    return [rank for seed in range(seeds) for rank in evaluate(PRODUC | settings | {"seed": seed}, ATTACKERS)]
 
 
 def evaluate_attacks(settings: dict[str, Any], seeds: int) -> list[Metrics]:
