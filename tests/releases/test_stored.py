@@ -287,7 +287,7 @@ def test_a_stored_study_keeps_the_stars_of_its_format(enter, number, stars):
     Path("study/runs.jsonl").write_text("".join(f"{json.dumps(run)}\n" for run in runs))
     Path("study/study.json").write_text(json.dumps({**grid, "format": number}))
     lines = dmtl("report", "study", "--format", "csv").stdout.splitlines()
-    column = lines[0].split(",").index("note") - 1
+    column = lines[0].split(",").index("best")
     assert [line.split(",")[column] for line in lines[1:]] == stars
 
 
