@@ -25,7 +25,11 @@ from dmtl.results.checkpoints import (
     saved_settings,
 )
 from dmtl.results.claim import check_claim, claim, last_start
-from dmtl.results.earlier.corrections import describe_stopped_fit, describe_stopped_screen
+from dmtl.results.earlier.corrections import (
+    describe_stopped_fit,
+    describe_stopped_personalising,
+    describe_stopped_screen,
+)
 from dmtl.results.folder import PRIVATE, check_free, is_first, prepare, run_folder, writing
 from dmtl.results.recorder import Recorder, begin_all, finish_all, observe, record_all
 from dmtl.runtime.backend import Backend, Run, States
@@ -125,7 +129,7 @@ class RunFiles(Observer):
             run.tell(f"{self.folder} is finished already: all {config.rounds} rounds are done{deaths}")
             return False
         run.tell(f"{self.folder} goes on from round {first}")
-        if corrected := describe_stopped_fit(saved_settings(self.folder)):
+        if corrected := describe_stopped_fit(saved_settings(self.folder)) or describe_stopped_personalising(self._plan):
             run.tell(corrected, warning=True, urgent=backend.first)
         if corrected := describe_stopped_screen(self._plan):
             run.tell(corrected)

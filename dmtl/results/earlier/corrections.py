@@ -25,7 +25,14 @@ from dmtl.formats.table import (
     FIRST_FORMAT_WITH_TUNING_FOLDS,
 )
 
-__all__ = ["correction", "describe_stopped_fit", "describe_stopped_screen", "frees_intercepts", "starts_anew"]
+__all__ = [
+    "correction",
+    "describe_stopped_fit",
+    "describe_stopped_personalising",
+    "describe_stopped_screen",
+    "frees_intercepts",
+    "starts_anew",
+]
 
 _ON_INTERCEPTS = frozenset(
     (
@@ -82,6 +89,18 @@ def describe_stopped_fit(stored: Mapping[str, Any]) -> str:
     if stored["format"] == 8:
         release = "0.8.0"
     return f"release {release} began this run. It finishes with the corrected estimator, so its figures may differ."
+
+
+def describe_stopped_personalising(plan: Plan) -> str:
+    """Return a warning if a release whose local models of two classes were too vague has begun a personalised run."""
+    config = plan.config
+    has_two_classes = config.task is not None and config.task["name"] == "logistic"
+    if not (config.personalise and has_two_classes) or true_format(config) >= FIRST_FORMAT_WITH_BOUNDED_SLOPES:
+        return ""
+    return (
+        "release 0.8.0 began this run. Its last step starts from the corrected model of learning alone, so the "
+        "personalised models may differ."
+    )
 
 
 def describe_stopped_screen(plan: Plan) -> str:
