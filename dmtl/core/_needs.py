@@ -1,10 +1,10 @@
-"""What a method declares about itself: its requirements, and how it recovers from the death of a rank."""
+"""What a method declares about itself: its requirements, what its ranks share, and how it recovers from a death."""
 
 from __future__ import annotations
 
 import enum
 
-__all__ = ["Needs", "Recovery"]
+__all__ = ["Needs", "Recovery", "Sharing"]
 
 
 class Needs(enum.Flag):
@@ -64,3 +64,20 @@ class Recovery(enum.Enum):
     """As ``RESTARTS``, but all ranks must start from the same model, or the method ignores its initial model."""
     STOPS = "the survivors stop with their last models, and no rank may return"
     """The method can neither continue nor restart, because its settings name ranks or it has a privacy budget."""
+
+
+class Sharing(enum.Enum):
+    """What one rank learns from the others. It decides which options have an effect, and how an attack can act."""
+
+    NOTHING = enum.auto()
+    VECTORS = enum.auto()
+    """Messages that the sender may fill with any numbers."""
+    SIGNED_MODELS = enum.auto()
+    SEALED_SUMMARIES = enum.auto()
+    ROWS = enum.auto()
+    """One process sees the data of all ranks, and no message is sent."""
+
+    @property
+    def has_messages(self) -> bool:
+        """Whether anything crosses the links of the graph."""
+        return self not in (Sharing.NOTHING, Sharing.ROWS)

@@ -20,7 +20,7 @@ from dmtl.core._convergence import Convergence
 from dmtl.core._inference import Caution, Inference
 from dmtl.core._joint import GatherHashes, JointRounds
 from dmtl.core._mix import Mix
-from dmtl.core._needs import Needs, Recovery
+from dmtl.core._needs import Needs, Recovery, Sharing
 from dmtl.core.arrays import Block, Mat, Vec
 from dmtl.core.messages import Inbox, View
 from dmtl.core.schedules import Schedule
@@ -69,6 +69,18 @@ class Method(Component, ABC):
     """The screen that it tries first where tasks cannot spare rows on which to judge messages."""
     _screens_only_models: ClassVar[bool] = False
     """Whether a screen gets only models of the task, although a message has several vectors."""
+    _absorbs_task_level_effects: ClassVar[bool] = False
+    """Whether its intercepts take most of the effect of a column that is constant within each task."""
+
+    @default
+    def _sharing(self) -> Sharing:
+        """What one rank learns from the others."""
+        return Sharing.VECTORS
+
+    @default
+    def _personalises(self) -> bool:
+        """Whether it weighs each model against learning alone by itself, so that ``--personalise`` adds nothing."""
+        return False
 
     @default
     def _convergence(self) -> Convergence:
@@ -158,6 +170,14 @@ class Method(Component, ABC):
         Method
             The method with these defaults.
         """
+        return self
+
+    def _bind_to_graph(self, info: Any) -> Method:
+        """Return the method for the undirected graph that this ``GraphInfo`` describes."""
+        return self
+
+    def _for_repetition(self, steps_jointly: bool) -> Self:
+        """Return the settings with which a second run takes the same rounds as one that ``steps_jointly`` or not."""
         return self
 
     def _screened_form(self) -> Self | None:

@@ -8,6 +8,7 @@ from contextlib import suppress
 import numpy as np
 
 from dmtl.algorithms.coupled.local import Local
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.node import Node
 from dmtl.core.random import Purpose, stream
@@ -44,7 +45,7 @@ def score_alone(plan: Plan, nodes: Sequence[Node]) -> dict[int, Mapping[str, flo
     """
     config = plan.config
     tasks = {node.view.rank: node.task for node in nodes if isinstance(node.task, LinearTask)}
-    if not (config.baseline and tasks) or config.stream or isinstance(plan.method, Local):
+    if not (config.baseline and tasks) or config.stream or plan.method._sharing is Sharing.NOTHING:
         return {}
     from dmtl.algorithms._auto.alone import fit_once  # Other runs need not load it.
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from dmtl._inputs.advice import advise
-from dmtl.algorithms.regularised._screened.method import is_screened
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method
 from dmtl.experiment.config import Config, true_format
@@ -25,7 +25,8 @@ def with_default_attack(config: Config, method: Method) -> Config:
     """Give Byzantine ranks that have neither attack nor poison an attack that can act on the method."""
     if all(group.attack or group.poison for group in config.byzantine):
         return config
-    name = "forge" if config.algorithm["name"] in _SIGNING or is_screened(method) else "sign-flip"
+    may_sign = config.algorithm["name"] in _SIGNING or method._sharing is Sharing.SIGNED_MODELS
+    name = "forge" if may_sign else "sign-flip"
     sentence = f"the attack is {name!r}, the default for {config.algorithm['name']!r}; {advise('attack')} sets another."
     attack = Explained({"name": name}, sentence)
     groups = [group if group.attack or group.poison else replace(group, attack=attack) for group in config.byzantine]

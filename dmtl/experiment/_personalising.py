@@ -5,12 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dmtl.algorithms.consensus.graph_info import CentralMethod
-from dmtl.algorithms.coupled.local import Local
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Method, Needs, Task
-from dmtl.experiment._planners import find_planner
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.termination import GAP, parse_stop
 from dmtl.formats.table import FIRST_FORMAT_WITH_PERSONALISING
@@ -44,8 +41,8 @@ def choose_personalising(
     most_features = _MOST_FEATURES if config.personalise else _MOST_FEATURES_UNASKED
     obstacles = {
         f"needs one of the losses {', '.join(_LOSSES)}, and these tasks have another": not is_linear,
-        f"needs messages of neighbours, and {name} sends none": isinstance(method, Local | CentralMethod),
-        f"has nothing to add to {name}, which already weighs against learning alone": find_planner(method),
+        f"needs messages of neighbours, and {name} sends none": not method._sharing.has_messages,
+        f"has nothing to add to {name}, which already weighs against learning alone": method._personalises,
         f"would publish models without the privacy noise of {name}": Needs.CLIPPING in method.needs,
         "needs all rows at once, and --stream shows only the newest": config.stream,
         "needs whole models, and --private withholds layers": config.private,

@@ -9,13 +9,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.text import list_some
-from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Method, Vec
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import is_sparse
-from dmtl.experiment._auto_methods import EMPIRICAL_BAYES
 from dmtl.experiment.stages.data import GivenTasks
 from dmtl.tasks.linear import LinearTask
 
@@ -31,7 +29,7 @@ def warn_of_task_level_columns(
 
     ``own`` is given if the pool has the rows of this process only. All processes then call this function together.
     """
-    if not is_instance_of(method, EMPIRICAL_BAYES) or len(rows) < 2:
+    if not method._absorbs_task_level_effects or len(rows) < 2:
         return []
     if isinstance(task, GivenTasks):
         linear = [one for one in task.tasks if isinstance(one, LinearTask)]

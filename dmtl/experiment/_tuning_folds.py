@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.algorithms.common.solvers import Accelerable
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.coupled.network_lasso import NetworkLasso
 from dmtl.algorithms.regularised._alternating import Alternating
 from dmtl.algorithms.regularised._replicated import Replicated
@@ -50,7 +50,7 @@ def choose_folds(
     """Return the setting ``tune_folds`` and any warning, from the settings as the user has given them."""
     if not config.tune or true_format(config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
         return None, []
-    bound = method.on_graph(info) if isinstance(method, GraphMethod) and not info.topology.directed else method
+    bound = method if info.topology.directed else method._bind_to_graph(info)
     has_sums = Needs.STATIC in bound.needs
     obstacles = {
         "Byzantine ranks or a screen": has_byzantine

@@ -16,10 +16,10 @@ from typing import Any
 import msgspec
 
 from dmtl.algorithms.consensus.question import Reach
-from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.regularised._alternating import Alternating
 from dmtl.algorithms.wrappers.tuned import Choice, Tuned
 from dmtl.algorithms.wrappers.voted import Voted
+from dmtl.core._needs import Sharing
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.node import Node
@@ -82,7 +82,7 @@ class TuningGrid:
     def rounds_per_trial(self) -> int:
         """The fixed length of a trial where ranks distrust each other; 0 if trials run until convergence."""
         uses_screen = not self.screen.linear and not self.algorithm.needs & (Needs.UNSCREENED | Needs.STATIC)
-        distrust = (self.has_byzantine or uses_screen) and not isinstance(self.method, Local)
+        distrust = (self.has_byzantine or uses_screen) and self.method._sharing is not Sharing.NOTHING
         return TRIAL_BESIDE if self._robust and distrust else 0
 
     @property

@@ -14,11 +14,10 @@ from typing import Any
 import numpy as np
 
 from dmtl._inputs.kinds import Kind, mark
-from dmtl.algorithms.consensus.graph_info import CentralMethod
-from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.wrappers.certified import Certified, CertifiedStop
 from dmtl.algorithms.wrappers.streamed import Serving
 from dmtl.algorithms.wrappers.until import SETTLED
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import Purpose, stream
@@ -219,7 +218,7 @@ def _check_wrappers(method: Method, conditions: Conditions, byzantine: Collectio
 
 def _check_private(method: Method, config: Config) -> None:
     name = config.algorithm["name"]
-    if method.needs & (WHOLE | Needs.WEIGHTED) or isinstance(method, CentralMethod):
+    if method.needs & (WHOLE | Needs.WEIGHTED) or method._sharing is Sharing.ROWS:
         raise CompatibilityError(
             f"{name!r} works on the whole of a task, and --private keeps layers on their rank. "
             f"Use {methods_without(WHOLE | Needs.WEIGHTED)}, or leave out --private."
@@ -247,7 +246,7 @@ def _check_stream(method: Method, config: Config) -> None:
         )
     # Methods that need every link work on all rows, except those that are made for streams.
     whole = WHOLE if isinstance(method, Serving) else WHOLE | Needs.STATIC
-    if method.needs & whole or isinstance(method, CentralMethod):
+    if method.needs & whole or method._sharing is Sharing.ROWS:
         raise CompatibilityError(
             f"{name!r} works on all of a rank's rows at once, and --stream shows it a few at a time. "
             f"Use {methods_without(WHOLE | Needs.STATIC)}, or leave out --stream."
@@ -270,7 +269,7 @@ def _check_tune(method: Method, conditions: Conditions, byzantine: Collection[in
     # With Byzantine ranks each rank chooses for itself, and exact sums make no sense across different settings.
     votes = config.agreement == "robust" and Needs.STATIC not in method.needs
     obstacles = {
-        f"{config.algorithm['name']!r}, which sees all data": isinstance(method, CentralMethod),
+        f"{config.algorithm['name']!r}, which sees all data": method._sharing is Sharing.ROWS,
         "--stream, which shows each row once": config.stream,
         "--compress": config.compressor,
         f"--stop {config.stop}": config.stop and parse_stop(config.stop).figure != SETTLED,
@@ -291,7 +290,7 @@ def _check_stop(method: Method, conditions: Conditions, byzantine: Collection[in
             f"its minimum. Use --stop settled=0.1%, or 'mocha', 'dmtrl' or a replicated form, as of plain "
             f"'joint-sparse'."
         )
-    if isinstance(method, CentralMethod | Local):
+    if not method._sharing.has_messages:
         return []
     obstacle = "compressed messages" if config.compressor else unreliable(conditions, config)
     if obstacle:
@@ -317,7 +316,7 @@ def _check_compressor(
             f"{name!r} needs exact sums over all ranks, and {codec!r} makes messages inexact. "
             f"Leave out --compress, or use {methods_without(Needs.STATIC)}."
         )
-    if isinstance(method, CentralMethod | Local):
+    if not method._sharing.has_messages:
         return [f"{name!r} sends nothing, so --compress has no effect."]
     if compressor.gamma is not None and not method.consensus:
         raise CompatibilityError(f"{name!r} is no consensus method, so gamma would change its limit. Leave out gamma.")

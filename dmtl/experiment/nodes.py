@@ -15,6 +15,7 @@ from dmtl.algorithms.wrappers.until import FIRST, SETTLED, Until
 from dmtl.attacks.omniscient import Knowledge, informed, parts
 from dmtl.core._batched.values import RankSet
 from dmtl.core._classifier import Classifier
+from dmtl.core._needs import Sharing
 from dmtl.core.channel import Channel
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node
@@ -93,7 +94,7 @@ class NodeFactory:
         method.
         """
         on_rank(self.algorithm, self.screen, task, rank, self.config, rank not in self.byzantine, self.compressor)
-        method = self._central[rank] if isinstance(self.algorithm, CentralMethod) else self._with_common_step(task)
+        method = self._central[rank] if self._is_central else self._with_common_step(task)
         if not self.config.stop:
             return method
         key = id(method), method.message_shape(task), stochastic, trial  # This factory keeps the id valid.
@@ -116,8 +117,7 @@ class NodeFactory:
             return method
         noisy = stochastic or method.restless
         if not shape[0]:
-            central = isinstance(self.algorithm, CentralMethod)
-            return Until(method, goal, shape, noisy=noisy, frozen=not central)
+            return Until(method, goal, shape, noisy=noisy, frozen=not self._is_central)
         info = self.info
         # A method with exact averages gets the rounds of a few steps before convergence is first tested.
         first_test = 4 * (info.diameter + len(info.roots)) if Needs.STATIC in method.needs else 2 * info.diameter
@@ -127,6 +127,10 @@ class NodeFactory:
         return Until(
             method, goal, shape, reach, max(FIRST, first_test, method.least_rounds), noisy, bounded=self._robust
         )
+
+    @property
+    def _is_central(self) -> bool:
+        return self.algorithm._sharing is Sharing.ROWS
 
     @property
     def _robust(self) -> bool:
@@ -195,9 +199,8 @@ class NodeFactory:
     @cached_property
     def _central(self) -> Sequence[Algorithm[Any]]:
         """The algorithms of all ranks, for a central method."""
-        assert isinstance(self.algorithm, CentralMethod)
         tasks = [self.task(rank) for rank in range(self.info.ranks)]
-        return self.algorithm.with_tasks(tasks, self.info)
+        return cast(CentralMethod, self.algorithm).with_tasks(tasks, self.info)
 
     def _make_knowledge(self, rank: int) -> Knowledge:
         """Return what an omniscient attack on ``rank`` knows."""

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Any, TypeVar, cast
 
 from dmtl.algorithms.common.solvers import Accelerable, Formed
-from dmtl.algorithms.regularised._screened.method import is_screened
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Curved, Proximable, Task
 from dmtl.core.types import Method, Screen
@@ -58,7 +58,8 @@ def allows_fast_solver(method: Method) -> bool:
 
 def is_slowed(given: Method, planned: Method) -> bool:
     """Return whether the circumstances of a run have taken from a method the fast solver that its settings allow."""
-    is_plain = isinstance(planned, Accelerable) and not (planned.accelerated or is_screened(planned))
+    is_signed = planned._sharing is Sharing.SIGNED_MODELS
+    is_plain = isinstance(planned, Accelerable) and not (planned.accelerated or is_signed)
     return is_plain and allows_fast_solver(given)
 
 

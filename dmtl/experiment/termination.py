@@ -17,11 +17,11 @@ import msgspec
 import numpy as np
 
 from dmtl.algorithms.common.solvers import Accelerable, Formed
-from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.consensus.question import VOTE, vote
 from dmtl.algorithms.consensus.typical import largest_typical
-from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.wrappers.until import SETTLED, STALLED, START, Goal, steps_alone
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, stream
 from dmtl.core.task import Smooth, Task
@@ -98,7 +98,7 @@ def with_rounds(
     if method._convergence.ends_by_scores and (config.task or {}).get("name") == "hinge":
         stop = config.stop or HINGE
     if config.rounds:
-        tests_convergence = config.tune and (not is_attacked or isinstance(method, Local))
+        tests_convergence = config.tune and (not is_attacked or method._sharing is Sharing.NOTHING)
         return msgspec.structs.replace(config, stop=stop) if tests_convergence else config
     if config.stream:
         return msgspec.structs.replace(config, rounds=max(1, ceil(rows / config.stream)))
@@ -106,7 +106,7 @@ def with_rounds(
         return msgspec.structs.replace(config, rounds=own_rounds)
     if isinstance(method, Formed) and method.form == "asynchronous" and not (config.stop or topology.directed):
         return msgspec.structs.replace(config, rounds=_rounds_without_waiting(topology, conditions))
-    trusted = isinstance(method, CentralMethod | Local) or not (
+    trusted = not method._sharing.has_messages or not (
         is_attacked or config.compressor or topology.directed or unreliable(conditions, config)
     )
     if not (config.stop or (trusted and not config.asynchronous)):

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from dmtl.algorithms.common.solvers import Accelerated
-from dmtl.algorithms.regularised._screened.method import is_screened
 from dmtl.algorithms.wrappers.tuned import Path
 from dmtl.algorithms.wrappers.until import Until
 from dmtl.core._component import Component
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError, DmtlError, unknown
 from dmtl.core.strengths import Scaled, is_relative
 from dmtl.core.task import Task, TaskSettings
@@ -101,7 +101,8 @@ def candidates(
 
 def keep_defence(config: Config, method: Method) -> tuple[Config, list[str]]:
     """Return the settings without ``--tune``, and a warning, if trials would need the method without its defence."""
-    if not (config.tune and is_screened(method)) or true_format(config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
+    is_screened = method._sharing is Sharing.SIGNED_MODELS
+    if not (config.tune and is_screened) or true_format(config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
         return config, []
     warning = (
         f"--tune is left out: the screened variant of {config.algorithm['name']!r} lets each rank's rows choose how "

@@ -21,10 +21,10 @@ from dataclasses import replace
 
 import numpy as np
 
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import ResultsError, RevokedError, TransportError
 from dmtl.core.node import NodeState
 from dmtl.data.collective import Collective
-from dmtl.experiment._auto_methods import is_mixed_model
 from dmtl.experiment._defence.twin_plan import plan_twin
 from dmtl.results._defence_table import Influence
 from dmtl.results.checkpoints import Origin, Saved, checkpoint, pack_state
@@ -50,7 +50,7 @@ class SilentTwin:
         self._run = run
         self._backend = backend
         self._plan = backend.plan
-        self._follows = not is_mixed_model(self._plan.method)
+        self._follows = self._plan.method._sharing is not Sharing.SEALED_SUMMARIES
         self._is_playing = True
         resumes = self._follows and round > 0
         with self._leave_on_failure(is_common=True):

@@ -6,12 +6,13 @@ from abc import abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any
+from typing import Any, ClassVar
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.algorithms.consensus.roots import averaging_roots, stabilise_roots
+from dmtl.core._needs import Sharing
 from dmtl.core.types import Algorithm, Method, Task, Vec
 from dmtl.network.spectrum import Laplacian
 from dmtl.network.survivors import Survivors
@@ -107,11 +108,16 @@ class GraphMethod(Method):
     def on_graph(self, info: GraphInfo) -> Algorithm[Any]:
         """The algorithm for that graph."""
 
+    def _bind_to_graph(self, info: GraphInfo) -> Algorithm[Any]:
+        return self.on_graph(info)
+
 
 class CentralMethod(Method):
     """A method that sees the data of all tasks, for comparison: all of them run in one process."""
 
     __slots__ = ()
+
+    _sharing: ClassVar[Sharing] = Sharing.ROWS
 
     @abstractmethod
     def with_tasks(self, tasks: Sequence[Task], info: GraphInfo) -> Sequence[Algorithm[Any]]:

@@ -9,6 +9,7 @@ import numpy as np
 
 from dmtl.algorithms.local_steps.steps import Moments, Training, adam, check_training, steps_of
 from dmtl.core._claim import UNHEARD, Claim
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.solved import Solved
@@ -63,6 +64,7 @@ class Local(Algorithm[State | AdamState]):
     """whether a linear task takes the model that 'auto' learns from its own rows, whatever its l2; default: false"""
 
     needs: ClassVar[Needs] = Needs.UNSCREENED
+    _sharing: ClassVar[Sharing] = Sharing.NOTHING
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'local' step_size")

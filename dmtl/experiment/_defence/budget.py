@@ -14,7 +14,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from dmtl.algorithms.common.forces import BoundedForce
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method, Needs
 from dmtl.experiment._defence.bounds import exposed
@@ -92,6 +92,6 @@ def find_screened_needs(method: Method, info: GraphInfo) -> Needs:
     """Return what a method needs in a run that has a screen."""
     if isinstance(method, BoundedForce):
         method = method.defended(True, 0)
-    if isinstance(method, GraphMethod) and not info.topology.directed:
-        method = method.on_graph(info)
+    if not info.topology.directed:
+        method = method._bind_to_graph(info)
     return method.needs

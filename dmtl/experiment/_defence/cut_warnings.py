@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from dmtl._inputs.text import list_some
-from dmtl.algorithms.coupled.local import Local
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import make
@@ -23,7 +23,7 @@ _SAFE_DEGREE = 4
 
 def find_cut_off(plan: Plan) -> list[int]:
     """Return the honest ranks that reach the largest group of honest ranks only through Byzantine ones."""
-    if not plan.byzantine or isinstance(plan.method, Local):
+    if not plan.byzantine or plan.method._sharing is Sharing.NOTHING:
         return []
     return sorted(rank for part in find_parts(plan.topology.mixing.links, plan.byzantine)[1:] for rank in part)
 
@@ -39,7 +39,8 @@ def warn_of_cuts(plan: Plan) -> list[str]:
     graph = plan.config.topology["name"]
     expects_attack = plan.byzantine or not plan.screen.linear
     is_expander = graph == "random-regular" and links.degree.min() >= _SAFE_DEGREE
-    if not expects_attack or is_expander or isinstance(plan.method, Local) or not (cut := find_small_cut(links)):
+    is_alone = plan.method._sharing is Sharing.NOTHING
+    if not expects_attack or is_expander or is_alone or not (cut := find_small_cut(links)):
         return []
     cut_off = sorted(rank for part in find_parts(links, cut)[1:] for rank in part)
     return [

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from dmtl.algorithms.consensus.graph_info import GraphMethod
-from dmtl.algorithms.coupled.local import Local
+from dmtl.core._needs import Sharing
 from dmtl.core.types import Method, Needs
 from dmtl.experiment._checked_run import Plan
 
@@ -17,7 +16,7 @@ def name_defence(plan: Plan) -> str:
     """Return the screens that really run, joined by +. Without any it is 'average', or 'none' if nothing is mixed."""
     method = bind_method(plan)
     is_asked = Needs.UNSCREENED not in plan.algorithm.needs
-    has_own = screens_itself(plan) and not isinstance(method, Local)
+    has_own = screens_itself(plan) and method._sharing is not Sharing.NOTHING
     names = [BUILT_IN] if has_own else []
     if is_asked and not (has_own and plan.screen.linear):
         names += [spec["name"] for spec in plan.config.screen]
@@ -35,4 +34,4 @@ def screens_itself(plan: Plan) -> bool:
 
 def bind_method(plan: Plan) -> Method:
     """Return the method on its graph, where it knows its weaknesses, and without the wrappers that hide them."""
-    return plan.method.on_graph(plan.info) if isinstance(plan.method, GraphMethod) else plan.method
+    return plan.method._bind_to_graph(plan.info)

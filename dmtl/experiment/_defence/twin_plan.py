@@ -8,7 +8,6 @@ import msgspec
 
 from dmtl.attacks.silent import Silent
 from dmtl.data.collective import Collective, OwnRanks
-from dmtl.experiment._auto_methods import is_mixed_model
 from dmtl.experiment._checked_run import vary
 from dmtl.experiment._defence.powerless import find_powerless
 from dmtl.experiment._planners import find_planner
@@ -40,10 +39,7 @@ def plan_twin(plan: Plan, collective: Collective | None) -> Plan:
     has_same_rows = all(attack and not poison for attack, poison in plan.byzantine.values())
     if not (has_same_rows and type(plan.task).__module__.startswith("dmtl.")) or plan.task.uses_device:
         twin = replace(twin)  # This copy shares no task.
-    method = plan.method
-    if is_mixed_model(method):  # The folds matter only through the size of the messages, which sets the rounds.
-        folds = 0 if plan.steps_jointly else method.validation_folds
-        method = replace(method, flooding="processes" if plan.steps_jointly else "ranks", validation_folds=folds)
+    method = plan.method._for_repetition(plan.steps_jointly)
     if plan_method := find_planner(method):  # Such a method keeps a session for each run.
         assembled = twin
         twin = plan_method(method, Draft(config, config.rounds, True, lambda _: assembled))

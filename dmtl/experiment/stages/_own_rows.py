@@ -12,8 +12,8 @@ from dataclasses import replace
 
 import numpy as np
 
-from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.attacks.omniscient import Omniscient, parts
+from dmtl.core._needs import Sharing
 from dmtl.core.types import Method
 from dmtl.data.collective import ROWS
 from dmtl.data.pool import Poison, Pool
@@ -63,7 +63,7 @@ def _uses_other_rows(faults: Byzantine) -> bool:
 
 def _needs_all_rows(data: Rows, config: Config, method: Method) -> bool:
     """Return whether honest ranks need the rows of others. All processes come to the same answer."""
-    if isinstance(method, CentralMethod) or config.shared_rows or config.test_set == "common":
+    if method._sharing is Sharing.ROWS or config.shared_rows or config.test_set == "common":
         return True
     if config.format < FIRST_FORMAT_WITH_TASK_DIGESTS or (data.own and data.own.collective.size == 1):
         return True

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core.task import Task
 from dmtl.core.types import Algorithm, Method, Screen
 from dmtl.experiment._defence.auto_screen import (
@@ -99,7 +99,7 @@ def learning(
     inferences += explain_solver(given_method, method, config, tasks)
     inferences += explain_knowledge(one.attack for one in byzantine.values())
     # A graph method cannot be bound to a directed graph. check_run refuses that combination below.
-    bound = method.on_graph(info) if isinstance(method, GraphMethod) and not topology.directed else method
+    bound = method if topology.directed else method._bind_to_graph(info)
     config = with_rounds(config, method, topology, conditions, bool(byzantine) or is_fixed, longest)
     warnings = check_run(bound, screen, topology, conditions, changing, compressor, byzantine, config)
     if wants_defence and not byzantine and (exposure := bound.exposure()):
@@ -129,6 +129,5 @@ def describe_unfinished(method: Method, config: Config, planned_rounds: int = 0)
 
 def on_graph(method: Method, config: Config, info: GraphInfo) -> Algorithm[Any]:
     """Bind a method to a graph, and apply its wrappers."""
-    bound = method.on_graph(info) if isinstance(method, GraphMethod) else method
-    algorithm: Algorithm[Any] = wrapped(bound, config, info)
+    algorithm: Algorithm[Any] = wrapped(method._bind_to_graph(info), config, info)
     return algorithm

@@ -12,8 +12,8 @@ from dmtl.algorithms.penalties.intercepts import Free, free
 from dmtl.algorithms.penalties.network import OnEdges
 from dmtl.algorithms.penalties.penalty import Linked, Penalty, columns
 from dmtl.algorithms.penalties.quadratic import OnGraph
-from dmtl.algorithms.regularised._screened.method import is_screened
 from dmtl.algorithms.regularised.central import CentralFISTA, Problem
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Smooth
 from dmtl.core.types import Mat
@@ -69,7 +69,7 @@ class Objective:
         """Raise ConfigError, with a clause that says why, if the run of a CONVEX method has no fixed smooth problem."""
         if changing := [name for name in ("stream", "tune", "private") if getattr(plan.config, name)]:
             raise ConfigError(f"--{changing[0]} changes its objective")
-        if is_screened(plan.method):
+        if plan.method._sharing is Sharing.SIGNED_MODELS:
             raise ConfigError("a screened penalty gives a posterior mean, and minimises no objective")
         honest = [rank for rank in range(plan.topology.size) if rank not in plan.byzantine]
         tasks = [node.task for node in plan.nodes(honest)]

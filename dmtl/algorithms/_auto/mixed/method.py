@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import ClassVar, Literal
+from dataclasses import dataclass, field, replace
+from typing import ClassVar, Literal, Self
 
 from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
 from dmtl.algorithms._relay._claim import CHECKED_PRIOR
 from dmtl.core._claim import Claim
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule
 from dmtl.core.types import Method, Needs
@@ -60,6 +61,8 @@ class MixedModel(Method):
     planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph
     self_contained: ClassVar[bool] = True
     _uses_halves: ClassVar[bool] = False
+    _sharing: ClassVar[Sharing] = Sharing.SEALED_SUMMARIES
+    _personalises: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         if self.nearest < 0 or self.nearest == 1:
@@ -70,6 +73,11 @@ class MixedModel(Method):
             raise ConfigError(
                 f"validation_folds is {self.validation_folds}. Give a number from 2 to 100, or 0 for none."
             )
+
+    def _for_repetition(self, steps_jointly: bool) -> Self:
+        # The folds matter only through the size of the messages, which sets the rounds.
+        folds = 0 if steps_jointly else self.validation_folds
+        return replace(self, flooding="processes" if steps_jointly else "ranks", validation_folds=folds)
 
     def _declare_bound(self) -> Claim:
         return CHECKED_PRIOR

@@ -142,6 +142,8 @@ class EmpiricalBayes(Algorithm[State]):
     planned_rounds: ClassVar[int] = ROUNDS
     least_rounds: ClassVar[int] = ROUNDS
     self_contained: ClassVar[bool] = True
+    _personalises: ClassVar[bool] = True
+    _absorbs_task_level_effects: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         if not (0 <= self.directions <= 100 and 2 <= self.folds <= 100):

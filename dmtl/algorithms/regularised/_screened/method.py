@@ -15,9 +15,10 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.penalties.penalty import Linked, Penalty
 from dmtl.core._claim import Claim
 from dmtl.core._component import default
+from dmtl.core._needs import Sharing
 from dmtl.core.types import Algorithm, Mat, Method, Needs, Task, Vec
 
-__all__ = ["Form", "Screenable", "Unplanned", "is_screened"]
+__all__ = ["Form", "Screenable", "Unplanned"]
 
 
 class Unplanned(Method):
@@ -49,6 +50,14 @@ class Screenable(GraphMethod):
 
     def _screened_form(self) -> Self | None:
         return cast(Self, replace(cast(Any, self), screened=True))
+
+    @property
+    def _sharing(self) -> Sharing:
+        return Sharing.SIGNED_MODELS if self.screened else Sharing.VECTORS
+
+    @property
+    def _personalises(self) -> bool:
+        return self.screened
 
     @default
     def planned_rounds(self) -> int:  # type: ignore[override]
@@ -94,11 +103,6 @@ class Form:
         self.restrict_penalty = method._restrict_penalty
         self.estimate_first = method._estimate_first
         self.list_supports = method._list_supports
-
-
-def is_screened(method: Method) -> bool:
-    """Return whether a method is a penalty in its screened form."""
-    return isinstance(method, Screenable) and method.screened
 
 
 @lru_cache(maxsize=1)  # Every rank of a process needs it, and it grows with the square of their number.
