@@ -51,6 +51,14 @@ class Likelihood(Task):
     def alone(self) -> tuple[Vec, float]:
         """Return the local model of ``l2=auto``, and its prior variance of a weight relative to the noise variance."""
 
+    def _compute_misfits(self, models: Mat) -> Vec:
+        """Return the ``misfit`` (k,) of each of the ``models`` (k, d)."""
+        return np.array([self.misfit(model) for model in models])
+
+    def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
+        """Return the ``expansion`` of classes or counts, with the weights (m,) of the rows in its first factor."""
+        raise NotImplementedError
+
     def _compute_hessian(self, w: Vec) -> Mat:
         """Return the Hessian (d, d) of ``misfit``. A task whose factors are approximate gives the exact one here."""
         _, features, scores = self.expansion(w)

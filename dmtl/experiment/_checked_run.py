@@ -451,6 +451,7 @@ class Plan:
 
     def _add_personalising(self, node: Node) -> None:
         """Wrap the node's method in the last step, outside of its stopping criterion and its tuning."""
+        from dmtl.algorithms._auto.alone import AUTO_PARAMETERS
         from dmtl.algorithms.wrappers._personalised.method import Personalised  # Other runs need not load it.
 
         node.algorithm = Personalised(
@@ -459,6 +460,9 @@ class Plan:
             self.topology.size,
             self._cache.local_fits,
             starts_alone(self.config, self.screen),
+            has_twin=bool(self.byzantine and self.config.twin),
+            # No figure of a run rests on a Byzantine rank's final model, and for a wide task the step takes seconds.
+            skips_last_step=node.view.rank in self.byzantine and node.task.dim > AUTO_PARAMETERS,
         )
         node.rule.algorithm = node.algorithm  # The rule keeps what it has noted of the method, and so mixes as before.
 

@@ -165,11 +165,15 @@ class ClassTask(LinearTask, Smooth, Likelihood):
 
     def expansion(self, w: Vec) -> Expansion:
         """Return the gradient of the sum of the rows' losses, and the two factors of its Hessian."""
-        x, (weights, summed) = self.parts.train.x, self._bends(w)
-        slope = (x.T @ self._slopes(self.parts.train, w)).ravel()
-        row_weights = self.parts.train.weights
-        features = gram(x, weights + (_SURE if row_weights is None else _SURE * row_weights))
-        return Expansion(slope, features, summed / max(weights.sum(), np.finfo(np.float64).tiny))
+        slope, curvatures, scores = self._expand_by_rows(w)
+        return Expansion(slope, gram(self.parts.train.x, curvatures), scores)
+
+    def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
+        train = self.parts.train
+        weights, summed = self._bends(w)
+        slope = (train.x.T @ self._slopes(train, w)).ravel()
+        curvatures = weights + (_SURE if train.weights is None else _SURE * train.weights)
+        return slope, curvatures, summed / max(weights.sum(), np.finfo(np.float64).tiny)
 
     def alone(self) -> tuple[Vec, float]:
         """Return the model of l2=auto, and the variance of its prior."""

@@ -11,9 +11,7 @@ import numpy as np
 from dmtl._mixed.counts import LARGEST_DISPERSION, compute_half_deviances, differentiate_counts, score_dispersion
 from dmtl.core._observations import Observations
 from dmtl.core.errors import ConfigError
-from dmtl.core.likelihood import Expansion
 from dmtl.core.types import Mat, Vec
-from dmtl.data.sparse import gram
 from dmtl.tasks._evidence import AUTO
 from dmtl.tasks._poisson import LEAST_CURVATURE, OVERFLOW, Poisson, PoissonTask, compute_mean_count, compute_scores
 from dmtl.tasks.rows import Part, Parts, apply_weights
@@ -82,13 +80,11 @@ class NegativeBinomialTask(PoissonTask):
     """alpha"""
     stackable: ClassVar[bool] = False
 
-    def expansion(self, w: Vec) -> Expansion:
-        """Return the gradient and the Hessian of ``misfit``."""
+    def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
         train = self.parts.train
         slopes, curvatures, _ = differentiate_counts(train.y, self._predicted(train, w), self.dispersion)
         least = LEAST_CURVATURE / (1 / compute_mean_count(train) + self.dispersion)
-        hessian = gram(train.x, apply_weights(train, curvatures + least))
-        return Expansion(train.x.T @ apply_weights(train, slopes), hessian, np.ones((1, 1)))
+        return train.x.T @ apply_weights(train, slopes), apply_weights(train, curvatures + least), np.ones((1, 1))
 
     def _with_dispersion_at(self, model: Vec, parameters: int) -> NegativeBinomialTask:
         """Return the task with the dispersion of the residuals of a model that has fitted so many parameters."""

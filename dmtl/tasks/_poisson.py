@@ -16,7 +16,6 @@ from dmtl.core._batched.values import number
 from dmtl.core._newton import conjugate_gradients, proximal_point
 from dmtl.core._observations import Observations
 from dmtl.core.errors import ConfigError
-from dmtl.core.likelihood import Expansion
 from dmtl.core.task import Curved, Proximable, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
@@ -136,13 +135,12 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         train = self.parts.train
         return number(np.sum(apply_weights(train, self._half_deviances(train.y, compute_scores(train, w), OVERFLOW))))
 
-    def expansion(self, w: Vec) -> Expansion:
-        """Return the gradient and the Hessian of ``misfit``."""
+    def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
         train = self.parts.train
         expected = self._predicted(train, w)
         curvatures = apply_weights(train, expected + LEAST_CURVATURE * compute_mean_count(train))
         slope = train.x.T @ apply_weights(train, expected - train.y)
-        return Expansion(slope, gram(train.x, curvatures), np.ones((1, 1)))
+        return slope, curvatures, np.ones((1, 1))
 
     def alone(self) -> tuple[Vec, float]:
         """Return the model of l2=auto, and the variance of its prior."""

@@ -127,6 +127,12 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
     def _observations(self, keeps_sparse: bool = False) -> Observations:
         return self._training_observations("categorical", keeps_sparse, self.parts.train.y.argmax(axis=1))
 
+    def _compute_misfits(self, models: Mat) -> Vec:
+        train = self.parts.train
+        by_feature = models.reshape(len(models), train.x.shape[1], -1).swapaxes(0, 1)
+        scores = np.hsplit(_scores(train.x, by_feature.ravel()), len(models))
+        return np.array([apply_weights(train, cross_entropies(one, train.y)).sum() for one in scores])
+
     def _bends(self, w: Vec) -> tuple[Vec, Mat]:
         share = probabilities(_scores(self.parts.train.x, w))
         weighted = apply_weights(self.parts.train, share)

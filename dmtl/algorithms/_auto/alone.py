@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
 
@@ -29,6 +29,8 @@ class LocalFit(NamedTuple):
     model: Vec
     log_gain: float = 0.0
     """The log evidence of all its own models together, less that of a ridge. It is large if few features matter."""
+    examined: list[Any] | None = None
+    """If it is a list, personalising keeps there what it has derived from the rows alone, for the silent twin."""
 
 
 LocalFits = dict[int, tuple[Task, LocalFit]]

@@ -91,16 +91,17 @@ def describe_stopped_fit(stored: Mapping[str, Any]) -> str:
     return f"release {release} began this run. It finishes with the corrected estimator, so its figures may differ."
 
 
-def describe_stopped_personalising(plan: Plan) -> str:
-    """Return a warning if a release whose local models of two classes were too vague has begun a personalised run."""
+def describe_stopped_personalising(plan: Plan, parameters: int) -> str:
+    """Return a warning if a release with another last step for two classes or wide tasks has begun the run."""
     config = plan.config
-    has_two_classes = config.task is not None and config.task["name"] == "logistic"
-    if not (config.personalise and has_two_classes) or true_format(config) >= FIRST_FORMAT_WITH_BOUNDED_SLOPES:
+    if not config.personalise or true_format(config) >= FIRST_FORMAT_WITH_BOUNDED_SLOPES:
         return ""
-    return (
-        "release 0.8.0 began this run. Its last step starts from the corrected model of learning alone, so the "
-        "personalised models may differ."
-    )
+    from dmtl.algorithms._auto.alone import AUTO_PARAMETERS  # Other runs need not load it.
+
+    has_two_classes = config.task is not None and config.task["name"] == "logistic"
+    if not (has_two_classes or parameters > AUTO_PARAMETERS):
+        return ""
+    return "release 0.8.0 began this run. Its last step has been corrected, so the personalised models may differ."
 
 
 def describe_stopped_screen(plan: Plan) -> str:

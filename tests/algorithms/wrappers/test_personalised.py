@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import networkx as nx
 import numpy as np
 import pytest
@@ -9,6 +11,7 @@ from scipy.special import logsumexp, softmax
 
 import dmtl
 from dmtl.algorithms._auto.alone import fit_once, learn_alone
+from dmtl.algorithms.wrappers._personalised.curvature import decompose
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.algorithms.wrappers._personalised.last_step import personalise
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Quadratic
@@ -77,6 +80,57 @@ def test_the_posterior_is_that_of_a_gaussian_process_on_the_rows(rows):
     posterior = quadratic.average(mean[None, :, None], np.ones((1, len(RATIOS))))
     assert posterior.log_evidence == pytest.approx(logsumexp(logs), abs=1e-5)
     np.testing.assert_allclose(posterior.model[:-1], softmax(logs) @ slopes, atol=1e-5)
+
+
+@pytest.mark.parametrize("settings", [Softmax(), Softmax(bias=False), Logistic()])
+def test_kept_axes_have_the_exact_curvature_along_each_axis(monkeypatch, settings):
+    task = make_tasks("two" if isinstance(settings, Logistic) else "three", settings=settings)[0]
+    model = learn_alone([task])[0]
+    gradient, exact, _ = Geometry(task).expand(model)
+    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.geometry.AUTO_PARAMETERS", 0)
+    kept_gradient, kept, _ = Geometry(task).expand(model)
+    assert not np.allclose(np.abs(kept.axes), np.abs(exact.axes))
+    np.testing.assert_array_equal(kept_gradient, gradient)
+    np.testing.assert_allclose(kept.values, np.square(kept.axes.T @ exact.axes) @ exact.values)
+    np.testing.assert_allclose([*kept.mean_row, kept.level], [*exact.mean_row, exact.level])
+
+
+def test_decompose_gives_constant_features_axes_of_their_own():
+    x = np.random.default_rng(0).normal(size=(9, 5)) * [1, 0, 3, 0, 1]
+    scales = np.arange(1.0, 6.0)
+    values, axes = decompose(x.T @ x, scales)
+    np.testing.assert_allclose(axes.T @ axes, np.eye(5), atol=1e-12)
+    np.testing.assert_allclose(axes * values @ axes.T, (x / scales).T @ (x / scales), atol=1e-12)
+
+
+def test_softmax_computes_the_misfits_of_many_models_at_once():
+    task = make_tasks("three")[0]
+    models = np.random.default_rng(0).normal(size=(4, task.dim))
+    np.testing.assert_allclose(task._compute_misfits(models), [task.misfit(model) for model in models])
+
+
+def test_wide_classes_gain_with_one_decomposition_for_each_honest_rank(monkeypatch):
+    rng = np.random.default_rng(0)
+    loadings = rng.normal(size=(12, 410))
+    slopes = rng.normal(size=(12, 3))
+    tasks = []
+    for factors in rng.normal(size=(6, 325, 12)):
+        x = rng.normal(factors @ loadings) / 4
+        y = rng.gumbel(2 * factors @ slopes).argmax(axis=1)
+        tasks.append(Softmax().build(Dataset(x[:25], y[:25], x[:0], y[:0], x[25:], y[25:], classes=3)))
+    counted = Mock(wraps=decompose)
+    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.geometry.decompose", counted)
+    result = dmtl.simulate("complete", tasks, "diffusion", rounds=10, screen="auto", byzantine={5: "sign-flip"})
+    assert compare_with_alone(tasks, result.models, range(5)) < 0.9
+    assert counted.call_count == 5
+
+
+def test_the_twin_shares_what_a_rank_derives_from_its_rows(monkeypatch, tmp_path):
+    counted = Mock(wraps=Geometry)
+    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.own_rows.Geometry", counted)
+    done = commands.dmtl(*RUN, "--algorithm", "laplacian", "--byzantine", "1", "--rounds", "3", "--out", str(tmp_path))
+    assert "with the attackers silent" in done.stderr
+    assert counted.call_count == 10
 
 
 @pytest.mark.parametrize("kind", LOSSES)

@@ -8,26 +8,20 @@ from __future__ import annotations
 
 import numpy as np
 
-from dmtl._mixed.alone import CANCELLATION, find_own_scales
+from dmtl._mixed.alone import find_own_scales
+from dmtl.algorithms._auto.alone import AUTO_PARAMETERS
+from dmtl.algorithms.wrappers._personalised.curvature import Curvature, RotatedRows, centre_moments, decompose
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Block, Mat, Vec
 
-__all__ = ["Geometry", "centre_moments"]
+__all__ = ["Geometry"]
 
 _FAINT = 0.2
 """The variance of the rows along a direction, relative to the mean variance, at which they check half of a claim."""
 _CHECKED_DISCOUNT = 0.8
 """How much less a disagreement counts along a direction in which the rows can correct it."""
-
-
-def centre_moments(moments: Mat, has_intercept: bool) -> tuple[Mat, Vec]:
-    """Return the sums of products (p, p) around the mean row, and that row (p,), given those around the origin."""
-    if not has_intercept:
-        return moments, np.zeros(len(moments))
-    mean_row = moments[-1, :-1] / moments[-1, -1]
-    centred = moments[:-1, :-1] - np.outer(mean_row, moments[-1, :-1])
-    varies = centred.diagonal() > CANCELLATION * moments.diagonal()[:-1]
-    return centred * np.outer(varies, varies), mean_row
+_MOST_ROTATED = 2**25
+"""The most entries of a table that is kept as ``RotatedRows``, which are dense even if the table is sparse."""
 
 
 class Geometry:
@@ -41,8 +35,8 @@ class Geometry:
         features = len(covariance)
         self.shape = features, len(scores)
         self.scales: Vec = find_own_scales(covariance.diagonal()[None])[0] if features else np.ones(0)
-        variances, axes = np.linalg.eigh(covariance / np.outer(self.scales, self.scales))
-        variances = np.maximum(variances, 0)[:, None]
+        values, axes = decompose(covariance, self.scales)
+        variances = values[:, None]
         self.total_variance = float(variances.sum()) or float(max(features, 1))
         mean_variance = self.total_variance / max(features, 1)
         self._to_axes = axes.T * self.scales
@@ -51,6 +45,22 @@ class Geometry:
         unspanned = features / (features + task.training_rows)
         self.new_variances: Mat = (1 - unspanned) * variances + unspanned * mean_variance
         """(p, 1) The variance of new rows along each axis, in ascending order."""
+        self._task = task
+        self._rotated: RotatedRows | None = None
+        if AUTO_PARAMETERS < features <= _MOST_ROTATED / task.training_rows:
+            rows = task._observations(keeps_sparse=True)
+            if rows is not None and rows.family in ("bernoulli", "categorical"):
+                self._rotated = RotatedRows(rows.x, self.mean_row, self.scales, axes)
+
+    def expand(self, model: Vec) -> tuple[Vec, Curvature, Mat]:
+        """Return the gradient (d,) of the misfit at ``model``, and its Hessian's factors of features and of scores."""
+        if self._rotated:
+            gradient, weights, scores = self._task._expand_by_rows(model)
+            return gradient, self._rotated.weigh(weights), scores
+        gradient, moments, scores = self._task.expansion(model)
+        centred, mean_row = centre_moments(moments, self.has_intercept)
+        level = moments[-1, -1] * self.has_intercept
+        return gradient, Curvature(*decompose(centred, self.scales), mean_row, level), scores
 
     def get_slopes(self, models: Mat) -> Block:
         """Return the slopes (..., p, c) of ``models`` (..., d)."""

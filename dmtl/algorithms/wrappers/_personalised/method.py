@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms._auto.alone import LocalFits, fit_once
+from dmtl.algorithms._auto.alone import LocalFit, LocalFits, fit_once
 from dmtl.algorithms.wrappers._personalised.last_step import personalise
 from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
 from dmtl.algorithms.wrappers.wrapped import Wrapped
@@ -17,6 +17,9 @@ from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Algorithm, Inbox, Mask, Mat, Mix, Task, Vec, View
 
 __all__ = ["Personalised", "State"]
+
+_MOST_SHARED = 2**23
+"""The most pairs of features, over all tasks of a process, whose matrices are kept for the silent twin."""
 
 
 class State(NamedTuple):
@@ -51,6 +54,10 @@ class Personalised(Wrapped[State]):
     local_fits: LocalFits = field(compare=False)
     starts_alone: bool = False
     """Whether every rank starts at its model of learning alone."""
+    has_twin: bool = False
+    """Whether a silent twin may take the last step on the same rows again."""
+    skips_last_step: bool = False
+    """Whether the rank ends with the method's model."""
 
     def __repr__(self) -> str:
         return repr(self.inner)
@@ -95,12 +102,23 @@ class Personalised(Wrapped[State]):
     def _finish(self, state: State, task: Task) -> State:
         if state.is_finished:
             return state
+        if self.skips_last_step:
+            return state._replace(is_finished=True)
         if nodes := count_nodes((task,)):  # Least squares is fitted faster for many tasks at once.
             fit_once(from_batch(task, nodes), self.local_fits)
         return state._replace(x=each(self._personalise, state._replace(inner=None), task), is_finished=True)
 
-    def _personalise(self, state: State, task: Likelihood) -> Vec:
+    def _fit_alone(self, task: Task) -> LocalFit:
+        """Return the local fit, with room for what the twin would otherwise derive from it again."""
         (local,) = fit_once([task], self.local_fits)
+        features = task.dim // max(task.intercepts, 1)
+        if self.has_twin and local.examined is None and len(self.local_fits) * features**2 <= _MOST_SHARED:
+            local = local._replace(examined=[])
+            self.local_fits[id(task)] = (task, local)
+        return local
+
+    def _personalise(self, state: State, task: Likelihood) -> Vec:
+        local = self._fit_alone(task)
         if state.sends_models and state.first_models is not None:
             first = state.first_models[state.is_heard].astype(np.float64)
             last = state.models[state.is_heard].astype(np.float64)

@@ -115,5 +115,8 @@ def examine_own_rows(task: Likelihood, local: LocalFit, neighbours: int) -> OwnR
     """Return what the rank knows, or None if it keeps its local model for lack of neighbours, slopes or any error."""
     if not neighbours or task.dim == task.intercepts:
         return None
-    own = OwnRows(task, local)
+    examined = [] if local.examined is None else local.examined
+    if not examined:
+        examined.append(OwnRows(task, local))
+    own: OwnRows = examined[0]
     return own if own.error > 0 else None

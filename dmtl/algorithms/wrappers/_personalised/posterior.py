@@ -1,6 +1,6 @@
 """Posterior means and evidence for normal priors on a task's slopes and on its level.
 
-The likelihood enters by its quadratic expansion, in the eigenbasis of 'empirical-bayes'. That is exact for numbers,
+The likelihood enters by its quadratic expansion, in the eigenbasis of the Hessian. That is exact for numbers,
 whose noise is integrated out, and Laplace's approximation for classes and counts. Variances are in units of the noise.
 """
 
@@ -12,8 +12,7 @@ import numpy as np
 
 from dmtl._mixed.alone import CANCELLATION
 from dmtl._mixed.evidence import normalise
-from dmtl.algorithms._auto.wide._posterior import Spectrum
-from dmtl.algorithms.wrappers._personalised.geometry import Geometry, centre_moments
+from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Block, Mat, Vec
 
@@ -48,39 +47,48 @@ class Quadratic:
     """The negative log-likelihood to second order around a model, in which slopes and level are independent."""
 
     def __init__(self, task: Likelihood, geometry: Geometry, model: Vec) -> None:
-        gradient, moments, scores = task.expansion(model)
+        gradient, curvature, scores = geometry.expand(model)
         self._task = task
         self._geometry = geometry
         self._model = model
         self._unit = task._mean_weight() if task.has_noise else 1.0
         self._dof = task.training_rows - geometry.has_intercept
-        centred, self._mean_row = centre_moments(moments / self._unit, geometry.has_intercept)
-        feature_values, feature_axes = np.linalg.eigh(centred / np.outer(geometry.scales, geometry.scales))
+        self._mean_row = curvature.mean_row
+        self._feature_axes = curvature.axes
         score_values, score_axes = np.linalg.eigh(scores)
         score_values = np.maximum(score_values, 0)
         level_gradient = gradient[-len(scores) :] * geometry.has_intercept / self._unit
-        slope_gradient = geometry.get_slopes(gradient) / self._unit - np.outer(self._mean_row, level_gradient)
-        values = np.outer(np.maximum(feature_values, 0), score_values).ravel()
-        deviations = np.repeat(1 / geometry.scales, len(scores))
-        rotated_gradient = (feature_axes.T / geometry.scales @ slope_gradient @ score_axes).ravel()
-        misfit = task.misfit(model) / self._unit
-        self._spectrum = Spectrum(
-            model[: len(values)], misfit, rotated_gradient, values, deviations, feature_axes, score_axes
-        )
+        self._score_axes = score_axes
+        self._values = np.outer(curvature.values / self._unit, score_values).ravel()
+        self._gradient = self._rotate_gradient(gradient)
+        self._misfit = task.misfit(model) / self._unit
         self._level_gradient = level_gradient @ score_axes
-        self.level_values: Vec = moments[-1, -1] / self._unit * score_values * geometry.has_intercept
+        self.level_values: Vec = curvature.level / self._unit * score_values
         """(c,) The eigenvalues of the curvature along the level."""
+
+    def _rotate(self, slopes: Block) -> Mat:
+        """Return the coordinates (..., p c) in the eigenbasis of standardised ``slopes`` (..., p, c)."""
+        rotated: Block = _multiply(self._feature_axes.T, slopes) @ self._score_axes
+        return rotated.reshape(*slopes.shape[:-2], -1)
+
+    def _rotate_gradient(self, gradient: Vec) -> Vec:
+        """Return the coordinates (p c,) of a ``gradient`` (d,) by the slopes at a fixed level."""
+        geometry = self._geometry
+        centred = geometry.get_slopes(gradient) - np.outer(self._mean_row, gradient[-geometry.shape[1] :])
+        return self._rotate(centred / self._unit / geometry.scales[:, None])
+
+    def _to_slopes(self, coordinates: Mat) -> Block:
+        """Return the slopes (..., p, c) with these ``coordinates`` (..., p c)."""
+        by_axis = self._geometry.get_slopes(coordinates) @ self._score_axes.T
+        return _multiply(self._feature_axes, by_axis) / self._geometry.scales[:, None]
 
     def fit_residuals(self, model: Vec) -> Mat:
         """Return the slopes (p, c) of a moderate ridge regression on what a ``model`` leaves unexplained."""
-        spectrum = self._spectrum
-        gradient = self._task.expansion(model).slope / self._unit
-        centred = self._geometry.get_slopes(gradient) - np.outer(self._mean_row, gradient[-len(spectrum.scores) :])
-        if not spectrum.values.any():
-            return np.zeros_like(centred)
-        rotated = spectrum.to_eigenbasis(centred.ravel() * spectrum.scale**2)
-        step = -rotated / (spectrum.values + spectrum.values.mean() / 2)
-        return spectrum.from_eigenbasis(step).reshape(centred.shape)
+        if not self._values.any():
+            return np.zeros(self._geometry.shape)
+        task = self._task
+        gradient = task.expansion(model).slope if task.has_noise else task._expand_by_rows(model)[0]
+        return self._to_slopes(-self._rotate_gradient(gradient) / (self._values + self._values.mean() / 2))
 
     def average(self, means: Block, prior: Mat) -> Posterior:
         """Average over slopes around each of the ``means`` (a, p, c); ``prior`` (a, r) weights these and ``RATIOS``."""
@@ -100,30 +108,30 @@ class Quadratic:
         return np.array([self._average_once(mean, weights).log_evidence for mean, weights in pairs])
 
     def _average_once(self, means: Block, prior: Mat) -> Posterior:
-        spectrum = self._spectrum
+        geometry = self._geometry
         has_noise = self._task.has_noise
         ratios = RATIOS if has_noise else RATIOS[:_RATIOS_WITHOUT_NOISE]
-        variances = ratios[:, None] / self._geometry.total_variance
-        offsets = spectrum.to_eigenbasis(means.reshape(len(means), -1) - spectrum.at)[:, None]
-        moves, changes, penalties, volumes = _solve(spectrum.values, spectrum.slope, offsets, variances)
+        variances = ratios[:, None] / geometry.total_variance
+        offsets = self._rotate((means - geometry.get_slopes(self._model)) * geometry.scales[:, None])[:, None]
+        moves, changes, penalties, volumes = _solve(self._values, self._gradient, offsets, variances)
         if has_noise:
-            squares = np.maximum(2 * spectrum.misfit + changes, CANCELLATION * spectrum.misfit) + penalties + _TINY
+            squares = np.maximum(2 * self._misfit + changes, CANCELLATION * self._misfit) + penalties + _TINY
             deviances = self._dof * np.log(squares)
             noise_vars = squares / max(self._dof, 1)
         else:  # The expansion is poor far from its model, so each posterior mean is charged its true misfit.
-            misfits = [[self._task.misfit(model) for model in models] for models in self._apply(moves)]
+            misfits = [self._task._compute_misfits(models) for models in self._apply(moves)]
             deviances = 2 * np.fmin(misfits, 1 / _TINY) + penalties + np.log1p(LEVEL_VAR * self.level_values).sum()
             noise_vars = np.ones_like(deviances)
         log_weights = np.log(prior[:, : len(ratios)]) - (deviances + volumes) / 2
         (weights,), (log_evidence,) = normalise(log_weights.reshape(1, -1))
-        new_variances = np.repeat(self._geometry.new_variances, len(spectrum.scores))
-        uncertainties = noise_vars * (variances / (1 + variances * spectrum.values) @ new_variances)
+        new_variances = np.repeat(geometry.new_variances, geometry.shape[1])
+        uncertainties = noise_vars * (variances / (1 + variances * self._values) @ new_variances)
         model = self._apply(weights @ moves.reshape(len(weights), -1))
         return Posterior(model, log_evidence, weights @ noise_vars.ravel(), weights @ uncertainties.ravel())
 
     def share_level(self, offset: Vec, noise_var: float) -> Vec:
         """Return the posterior mean (c,) of a change of the level, if that of the neighbours lies at ``offset``."""
-        axes = self._spectrum.scores
+        axes = self._score_axes
         variances = _LEVEL_VARIANCES[:, None]
         offsets = np.tile(offset @ axes, (len(variances), 1))
         offsets[-1] = 0  # A level of its own does not depend on the neighbours, so it prevails if theirs is remote.
@@ -133,7 +141,7 @@ class Quadratic:
             dof = max(self._dof, 1)
             deviances = (dof + 1) * np.log(dof * noise_var + np.maximum(deviances, 0))
         else:
-            shifts = np.pad(moves @ axes.T, ((0, 0), (len(self._spectrum.at), 0)))
+            shifts = np.pad(moves @ axes.T, ((0, 0), (len(self._values), 0)))
             deviances = 2 * np.fmin([self._task.misfit(self._model + shift) for shift in shifts], 1 / _TINY) + penalties
         (weights,), _ = normalise((np.log(_LEVEL_PRIOR) - (deviances + volumes) / 2)[None])
         change: Vec = axes @ (weights[:-1] @ moves[:-1])
@@ -141,12 +149,18 @@ class Quadratic:
 
     def _apply(self, moves: Mat) -> Mat:
         """Return the models (..., d) after ``moves`` of the slopes in the eigenbasis, and a step of the level."""
-        changes = self._spectrum.from_eigenbasis(moves)
+        slopes = self._to_slopes(moves)
+        changes = slopes.reshape(moves.shape)
         if self._geometry.has_intercept:
-            step = self._spectrum.scores @ (self._level_gradient / (self.level_values + 1))
-            intercepts = -step - self._mean_row @ self._geometry.get_slopes(changes)
+            step = self._score_axes @ (self._level_gradient / (self.level_values + 1))
+            intercepts = -step - self._mean_row @ slopes
             changes = np.concatenate((changes, intercepts), axis=-1)
         return self._model + changes
+
+
+def _multiply(matrix: Mat, blocks: Block) -> Block:
+    """Return ``matrix @ blocks``, (..., p, c), as one product, which is much faster than one for each block."""
+    return np.moveaxis(np.tensordot(matrix, blocks, (1, -2)), 0, -2)
 
 
 def _solve(values: Vec, gradient: Vec, offsets: Block, variances: Mat) -> tuple[Block, Mat, Mat, Vec]:
