@@ -200,7 +200,7 @@ def two_classes(share: Vec) -> Mat:
 
 def signs(y: Vec) -> Targets:
     """Return labels 0 and 1 (m,) as -1 and +1."""
-    return 2 * labels(y, 2) - 1
+    return 2.0 * labels(y, 2) - 1  # Unsigned integers would wrap around.
 
 
 def scale_rows(part: Part) -> Mat:

@@ -238,3 +238,13 @@ def test_plain_tasks_and_methods_run_whatever_their_attributes_are_called(algori
     tasks = [Plain(np.full(3, float(rank))) for rank in range(4)]
     states = run_nodes(network(nx.complete_graph(4), algorithm, tasks), 100)
     np.testing.assert_allclose(np.mean([state.x for state in states], axis=0), 1.5, atol=1e-3)
+
+
+@pytest.mark.parametrize("component", [Logistic(), Hinge()])
+def test_unsigned_labels_give_the_same_task(component):
+    x = np.random.default_rng(0).normal(size=(6, 2))
+    labels = np.arange(6) % 2
+    signed, unsigned = (
+        component.build(Dataset(x, y, x[:0], y[:0], x, y, classes=2)) for y in (labels, labels.astype(np.uint8))
+    )
+    assert unsigned.loss(np.ones(3)) == signed.loss(np.ones(3))
