@@ -17,6 +17,7 @@ __all__ = [
     "Statistics",
     "common_scale",
     "deviation_ratios",
+    "divide_features",
     "hides_variation",
     "is_disputed",
     "own_scale",
@@ -26,7 +27,7 @@ __all__ = [
     "with_targets",
 ]
 
-_BLOCK_NUMBERS = 2**18
+_BLOCK_NUMBERS = 2**16
 """numbers of all ranks that are sorted at once; those of all features would take several times their own memory"""
 _ROUNDING = 1e-10
 """deviations below this share of the mean are those of a constant feature"""
@@ -76,8 +77,7 @@ def common_scale(ranks: Sequence[Statistics], robust: bool = True) -> Scale | No
     Ours: the two medians in place of the moments of all rows, which a single Byzantine rank can move at will.
     """
     width = len(ranks[0].mean)
-    step = max(1, _BLOCK_NUMBERS // len(ranks))
-    blocks = [slice(start, start + step) for start in range(0, width, step)]
+    blocks = divide_features(ranks)
     mean, variance = np.empty((2, width))
     partly_constant = np.empty(width, np.bool_)
     has_other_units = np.zeros(len(ranks), np.bool_)
@@ -104,6 +104,12 @@ def common_scale(ranks: Sequence[Statistics], robust: bool = True) -> Scale | No
     return Scale(mean, np.sqrt(variance))
 
 
+def divide_features(ranks: Sequence[Statistics]) -> list[slice]:
+    """Return blocks of features whose statistics of all ranks take little memory."""
+    step = max(1, _BLOCK_NUMBERS // len(ranks))
+    return [slice(start, start + step) for start in range(0, len(ranks[0].mean), step)]
+
+
 def pixel_scale(ranks: Sequence[Statistics]) -> Scale | None:
     """Return the ``common_scale`` of images, whose pixels share one deviation.
 
@@ -124,11 +130,13 @@ def is_disputed(ranks: Sequence[Statistics]) -> bool:
     scale = common_scale(ranks)
     if scale is None:
         return True
-    means, variances = (np.array(parts, np.float64) for parts in zip(*ranks, strict=True))
-    with np.errstate(invalid="ignore"):
-        limits = np.maximum(_SWAMPED * np.sqrt(variances), _DISPUTED * np.abs(means))
-        is_swamped = (variances > 0) & (np.abs(means - scale.mean) > limits)
-    return bool(5 * is_swamped.any(axis=1).sum() > len(ranks))
+    is_swamped = np.zeros(len(ranks), np.bool_)
+    for block in divide_features(ranks):
+        means, variances = _stack(ranks, block)
+        with np.errstate(invalid="ignore"):
+            limits = np.maximum(_SWAMPED * np.sqrt(variances), _DISPUTED * np.abs(means))
+            is_swamped |= ((variances > 0) & (np.abs(means - scale.mean[block]) > limits)).any(axis=1)
+    return bool(5 * is_swamped.sum() > len(ranks))
 
 
 def hides_variation(ranks: Sequence[Statistics]) -> bool:
@@ -139,21 +147,16 @@ def hides_variation(ranks: Sequence[Statistics]) -> bool:
     scale = common_scale(ranks)
     if scale is None:
         return False
-    variances = np.array([rank.variance for rank in ranks], np.float64)
-    sizes = np.maximum(_variances_around(ranks, scale.mean), scale.deviation**2)
+    means, variances = _stack(ranks, slice(None))
+    sizes = np.maximum(_add_offsets(means, variances, scale.mean), scale.deviation**2)
     is_hidden = (variances > 0) & (variances < sizes / 8**2)
     return bool(5 * is_hidden.all(axis=1).sum() > len(ranks))
 
 
-def deviation_ratios(ranks: Sequence[Statistics], scale: Scale) -> Mat:
+def deviation_ratios(ranks: Sequence[Statistics], scale: Scale, block: slice = slice(None)) -> Mat:
     """Return (n, p) each rank's root mean square distance from the common mean, in common deviations."""
-    ratios: Mat = np.sqrt(_variances_around(ranks, scale.mean)) / scale.deviation
+    ratios: Mat = np.sqrt(_add_offsets(*_stack(ranks, block), scale.mean[block])) / scale.deviation[block]
     return ratios
-
-
-def _variances_around(ranks: Sequence[Statistics], mean: Vec) -> Mat:
-    """Return (n, p) the variance of each rank's features around a common mean; NaN where the rank tells nothing."""
-    return _add_offsets(*_stack(ranks, slice(None)), mean)
 
 
 def _stack(ranks: Sequence[Statistics], columns: slice) -> tuple[Mat, Mat]:

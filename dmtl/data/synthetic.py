@@ -100,12 +100,13 @@ class Synthetic(Data):
         check_size("synthetic", max(len(tasks) * self.rows, self.rank, self.clusters), self.features)
         common = stream(seed, Purpose.DATA)
         shared = [self._draw_shared(common) for _ in range(2 if self.drift else 1)]
-        w = np.zeros((count, self.features))
+        truth = np.zeros((count, self.features + 1))  # Rows that are never written take no memory.
+        scale = self.noise if self.classes and self.noise else 1.0
         x = np.empty((len(tasks), self.rows, self.features))
         y = np.empty((len(tasks), self.rows))
         for index, (t, rng) in enumerate(zip(tasks, streams(seed, Purpose.DATA, tasks), strict=True)):
-            w[t], x[index], y[index] = self._task([self._parameters(t, count, own, rng) for own in shared], rng)
-        scale = self.noise if self.classes and self.noise else 1.0
+            w, x[index], y[index] = self._task([self._parameters(t, count, own, rng) for own in shared], rng)
+            truth[t, :-1] = w / scale
         kind = Pool if len(tasks) == count else _SomeTasks
         return kind(
             x=x.reshape(-1, self.features),
@@ -113,7 +114,7 @@ class Synthetic(Data):
             task=np.repeat(tasks, self.rows),
             group=np.add.outer(self.rows * np.array(tasks), np.arange(self.rows)).ravel(),
             classes=self.classes,
-            truth=np.column_stack([w / scale, np.zeros(count)]),
+            truth=truth,
         )
 
     def _task(self, drawn: list[Vec], rng: np.random.Generator) -> tuple[Vec, Mat, Vec]:

@@ -11,7 +11,7 @@ from dmtl._inputs.text import list_names
 from dmtl.core.types import Mask
 from dmtl.data._gaps import KnownValues
 from dmtl.data.pool import Pool
-from dmtl.data.scale import Scale, Statistics, deviation_ratios
+from dmtl.data.scale import Scale, Statistics, deviation_ratios, divide_features
 from dmtl.data.sparse import is_sparse
 
 __all__ = ["column_name", "warn_of_gaps", "warn_of_scales"]
@@ -54,18 +54,26 @@ def warn_of_scales(pool: Pool, tasks: Sequence[str], statistics: Sequence[Statis
             f"no site has {pool.min_count} training rows, so features and targets are not standardised. "
             f"Scale them yourself{advise('data.min_count', None, ', or lower {}')}."
         ]
-    ratios = deviation_ratios(statistics, scale)
-    varies = np.array([rank.variance > 0 for rank in statistics])
-    ascending = np.sort(np.fmax(ratios, 1.0), axis=0)
-    above_gap = np.where(ascending[1:] > _GAP * ascending[:-1], ascending[1:], np.inf).min(axis=0, initial=np.inf)
-    is_large = (ratios > _TOO_LARGE) & (ratios >= above_gap)
-    off_scale = np.isfinite(ratios) & (is_large | (varies & (ratios > 0) & (ratios < _TOO_SMALL)))
-    if is_sparse(pool.x):  # The few entries of a rare feature say nothing about its units.
-        off_scale &= varies.all(axis=0)
+    off_scale = np.empty((len(statistics), len(scale.mean)), np.bool_)
+    for block in divide_features(statistics):
+        off_scale[:, block] = _find_other_scales(pool, statistics, scale, block)
     return [
         f"the column {column!r} is on another scale in {names} than in the other tasks. Check its units."
         for column, names in _by_column(pool, tasks, off_scale).items()
     ]
+
+
+def _find_other_scales(pool: Pool, statistics: Sequence[Statistics], scale: Scale, block: slice) -> Mask:
+    """Mark the features of a ``block`` that are on another scale than in most tasks, with a row for each task."""
+    ratios = deviation_ratios(statistics, scale, block)
+    varies = np.array([rank.variance[block] > 0 for rank in statistics])
+    ascending = np.sort(np.fmax(ratios, 1.0), axis=0)
+    above_gap = np.where(ascending[1:] > _GAP * ascending[:-1], ascending[1:], np.inf).min(axis=0, initial=np.inf)
+    is_large = (ratios > _TOO_LARGE) & (ratios >= above_gap)
+    off_scale: Mask = np.isfinite(ratios) & (is_large | (varies & (ratios > 0) & (ratios < _TOO_SMALL)))
+    if is_sparse(pool.x):  # The few entries of a rare feature say nothing about its units.
+        off_scale &= varies.all(axis=0)
+    return off_scale
 
 
 def _by_column(pool: Pool, tasks: Sequence[str], concerned: Mask) -> dict[str, str]:

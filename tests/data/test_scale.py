@@ -5,7 +5,9 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from dmtl.data.scale import Statistics, common_scale, statistics
+from dmtl.data.pool import Pool
+from dmtl.data.scale import Statistics, common_scale, is_disputed, statistics
+from dmtl.experiment._data_warnings import column_name, warn_of_scales
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
 
@@ -112,3 +114,16 @@ def test_the_scale_does_not_depend_on_how_many_features_are_sorted_at_once(monke
     assert (whole.deviation[[1, 5]] < 10).all() == robust
     monkeypatch.setattr("dmtl.data.scale._BLOCK_NUMBERS", 9)
     np.testing.assert_array_equal(common_scale(reports, robust), whole)
+
+
+def test_disputes_and_warnings_do_not_depend_on_the_blocks_of_features(monkeypatch):
+    monkeypatch.setattr("dmtl.data.scale._BLOCK_NUMBERS", 9)
+    tables = np.random.default_rng(1).normal(size=(9, 20, 3))
+    assert not is_disputed([*map(statistics, tables)])
+    tables[4, :, 1] *= 1e6
+    reports = [*map(statistics, tables)]
+    pool = Pool(x=tables[0], y=np.zeros(20), task=np.zeros(20, int), group=np.arange(20))
+    (warning,) = warn_of_scales(pool, "abcdefghi", reports, common_scale(reports))
+    assert f"{column_name(pool, 1)!r} is on another scale in 'e' than" in warning
+    tables[:5, :, 0] += 1e9
+    assert is_disputed([*map(statistics, tables)])
