@@ -17,7 +17,9 @@ class Convergence(NamedTuple):
     ends_by_scores: bool = False
     """Whether steady scores show that it has learnt with the hinge loss, which itself changes for much longer."""
     cross_validates: bool = False
-    """Whether it minimises a convex penalty, so that ``--tune`` uses folds. Some base classes imply that."""
+    """Whether it minimises a convex penalty, so that ``--tune`` uses folds."""
+    settles_abruptly: bool = False
+    """Whether the last third of a few steps removes most of the remaining distance, so that a trial may end early."""
     averages_per_step: int = 1
     """The exact averages in one step, by which tuning raises the limit on its rounds."""
     usual_steps: int = 0

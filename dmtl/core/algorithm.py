@@ -88,6 +88,16 @@ class Method(Component, ABC):
         return Convergence()
 
     @default
+    def _is_accelerated(self) -> bool:
+        """Whether its settings ask for a solver that is faster than gradient steps."""
+        return False
+
+    @default
+    def _is_asynchronous(self) -> bool:
+        """Whether its ranks relay versioned records and wait for none, so that they cannot vote on the end."""
+        return False
+
+    @default
     def _amplifies(self) -> bool:
         """Whether it adds up the results of its screen, as gradients, in a momentum or in a correction."""
         return False
@@ -175,6 +185,18 @@ class Method(Component, ABC):
     def _bind_to_graph(self, info: Any) -> Method:
         """Return the method for the undirected graph that this ``GraphInfo`` describes."""
         return self
+
+    def _for_incomplete_rounds(self) -> Self:
+        """Return the form of the method that suits a run in which messages may be late or missing."""
+        return self
+
+    def _choose_solver(self, is_exact: bool) -> Self:
+        """Return the method with its fastest safe solver. A run ``is_exact`` if messages and gradients are."""
+        return self
+
+    def _count_trial_rounds(self, task: Task, is_warm: bool) -> int:
+        """Return the rounds after which ``--tune`` can judge a setting, or 0 if it must converge first."""
+        return 0
 
     def _for_repetition(self, steps_jointly: bool) -> Self:
         """Return the settings with which a second run takes the same rounds as one that ``steps_jointly`` or not."""

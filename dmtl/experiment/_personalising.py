@@ -9,7 +9,7 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Method, Needs, Task
 from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.termination import GAP, parse_stop
+from dmtl.experiment.termination import certifies
 from dmtl.formats.table import FIRST_FORMAT_WITH_PERSONALISING
 
 __all__ = ["PERSONALISING_NOTE", "can_advise", "choose_personalising"]
@@ -46,7 +46,7 @@ def choose_personalising(
         f"would publish models without the privacy noise of {name}": Needs.CLIPPING in method.needs,
         "needs all rows at once, and --stream shows only the newest": config.stream,
         "needs whole models, and --private withholds layers": config.private,
-        f"would replace the models that --stop {config.stop} certifies": _certifies(config.stop),
+        f"would replace the models that --stop {config.stop} certifies": certifies(config.stop),
         f"takes at most {most_features:,} features, and there are {features:,}": features > most_features,
     }
     obstacle = next((text for text, is_present in obstacles.items() if is_present), "")
@@ -61,10 +61,6 @@ def can_advise(settings: Mapping[str, Any]) -> bool:
     name = algorithm.get("name", "")
     is_screened_penalty = algorithm.get("screened") and name not in ("dadmm", "mocha", "pdmm")
     is_excluded = name in ("local", "mixed-model", "empirical-bayes") or name.startswith(("central", "private"))
-    has_obstacle = any(map(settings.get, ("personalise", "stream", "private"))) or _certifies(settings.get("stop", ""))
+    has_obstacle = any(map(settings.get, ("personalise", "stream", "private"))) or certifies(settings.get("stop", ""))
     is_linear = (settings.get("task") or {}).get("name") in _LOSSES
     return is_linear and not (is_screened_penalty or is_excluded or has_obstacle)
-
-
-def _certifies(stop: str) -> bool:
-    return bool(stop) and parse_stop(stop).figure == GAP

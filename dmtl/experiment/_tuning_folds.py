@@ -8,20 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cache
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms.common.solvers import Accelerable
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.coupled.network_lasso import NetworkLasso
 from dmtl.algorithms.regularised._alternating import Alternating
 from dmtl.algorithms.regularised._replicated import Replicated
-from dmtl.algorithms.regularised._screened.method import Screenable
-from dmtl.algorithms.regularised.dinuzzo import Dinuzzo
-from dmtl.algorithms.regularised.dirty import DirtyModel
-from dmtl.algorithms.regularised.relationship import Related
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.random import Purpose, stream
 from dmtl.core.task import Task, TaskSettings
@@ -34,7 +28,6 @@ from dmtl.formats.table import FIRST_FORMAT_WITH_RARE_EVENTS, FIRST_FORMAT_WITH_
 __all__ = ["assign_folds", "choose_folds", "choose_trial_solver", "make_fold_builder"]
 
 _FOLDS = 5
-_PENALTIES = (Accelerable, Screenable, Dinuzzo, DirtyModel, NetworkLasso)
 _TRIAL_RHO = 0.2
 """The first rho of ADMM on a path. With less, the strong first penalty keeps all models at 0, and rho overshoots."""
 _CONVEX_LOSSES = ("least-squares", "logistic", "softmax", "hinge", "poisson", "negative-binomial")
@@ -66,7 +59,7 @@ def choose_folds(
     loss = config.task or {}
     is_convex = loss.get("name") in _CONVEX_LOSSES and not loss.get("batch")
     convergence = method._convergence
-    is_penalty = (convergence.cross_validates or isinstance(method, _PENALTIES)) and not method.planned_rounds
+    is_penalty = convergence.cross_validates and not method.planned_rounds
     if obstacle or config.held_out or info.topology.directed or not (is_convex and is_penalty):
         return 1, []
     needed = _USUAL_STEPS * max(len(info.roots), 2) if has_sums else _USUAL_ROUNDS
@@ -83,13 +76,10 @@ def choose_folds(
 
 def choose_trial_solver(algorithm: Algorithm[Any]) -> Algorithm[Any]:
     """Return the fastest algorithm with the same minimiser, which is all that a trial needs of a method."""
-    declared: Algorithm[Any] | None = algorithm._convergence.trial_solver
-    if declared is not None:
-        return declared
-    solver = algorithm.method if isinstance(algorithm, Related) else algorithm
-    if isinstance(solver, Replicated) and type(solver) in (Replicated, Alternating):
+    solver: Any = algorithm._convergence.trial_solver or algorithm
+    if type(solver) in (Replicated, Alternating):
         return Alternating(solver.penalty, solver.info, first_rho=_TRIAL_RHO)
-    return algorithm
+    return cast(Algorithm[Any], solver)
 
 
 def assign_folds(

@@ -16,7 +16,6 @@ from typing import Any
 import msgspec
 
 from dmtl.algorithms.consensus.question import Reach
-from dmtl.algorithms.regularised._alternating import Alternating
 from dmtl.algorithms.wrappers.tuned import Choice, Tuned
 from dmtl.algorithms.wrappers.voted import Voted
 from dmtl.core._needs import Sharing
@@ -96,7 +95,7 @@ class TuningGrid:
         """The stopping criterion of a trial on a fold."""
         if self.config.stop == HINGE:
             return HINGE
-        return ADMM_TRIAL if type(choose_trial_solver(self.algorithm)) is Alternating else FOLD_TRIAL
+        return ADMM_TRIAL if choose_trial_solver(self.algorithm)._convergence.settles_abruptly else FOLD_TRIAL
 
     def configure(self, indices: Indices, final: bool) -> tuple[Config, Method, TaskSettings]:
         """Return the configuration, method and task settings of one variant.

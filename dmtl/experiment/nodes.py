@@ -23,7 +23,7 @@ from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen, View
 from dmtl.experiment.checks import on_rank
 from dmtl.experiment.config import Config
-from dmtl.experiment.termination import GAP, TRIAL_ROUNDS, parse_stop
+from dmtl.experiment.termination import TRIAL_ROUNDS, certifies, parse_stop
 from dmtl.experiment.wrappers import bare
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
@@ -95,7 +95,7 @@ class NodeFactory:
         """
         on_rank(self.algorithm, self.screen, task, rank, self.config, rank not in self.byzantine, self.compressor)
         method = self._central[rank] if self._is_central else self._with_common_step(task)
-        if not self.config.stop:
+        if not self.config.stop or certifies(self.config.stop):  # A bound on the optimality gap ends the run itself.
             return method
         key = id(method), method.message_shape(task), stochastic, trial  # This factory keeps the id valid.
         if key not in self._with_stopping:
@@ -104,17 +104,14 @@ class NodeFactory:
 
                 method = choose_trial_solver(method)
             stopping = self._add_stopping(method, method.message_shape(task), stochastic)
-            # One candidate that barely converges must not use up the rounds of all others.
-            if trial and isinstance(stopping, Until):
+            if trial:  # One candidate that barely converges must not use up the rounds of all others.
                 stopping = replace(stopping, most=TRIAL_ROUNDS + 10 * stopping.first)
             self._with_stopping[key] = stopping
         return self._with_stopping[key]
 
-    def _add_stopping(self, method: Algorithm[Any], shape: tuple[int, int], stochastic: bool) -> Algorithm[Any]:
-        """Wrap the method in its stopping criterion, unless it terminates by a bound on the optimality gap."""
+    def _add_stopping(self, method: Algorithm[Any], shape: tuple[int, int], stochastic: bool) -> Until:
+        """Wrap the method in its stopping criterion."""
         goal = parse_stop(self.config.stop)
-        if goal.figure == GAP:
-            return method
         noisy = stochastic or method.restless
         if not shape[0]:
             return Until(method, goal, shape, noisy=noisy, frozen=not self._is_central)

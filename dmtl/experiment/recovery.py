@@ -18,7 +18,6 @@ from numpy.typing import NDArray
 from dmtl.algorithms.consensus.census import Census, capacity
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.coupled.local import Local
-from dmtl.algorithms.wrappers.certified import CertifiedStop
 from dmtl.algorithms.wrappers.regrouped import Regrouped
 from dmtl.core.errors import DmtlError
 from dmtl.core.node import Node
@@ -27,7 +26,7 @@ from dmtl.experiment._checked_run import vary
 from dmtl.experiment.config import OPEN_END
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.stages.method import on_graph
-from dmtl.experiment.termination import unreliable
+from dmtl.experiment.termination import certifies, unreliable
 from dmtl.network.survivors import Survivors, parts
 
 __all__ = ["Handling", "handling", "regroup", "rounds_needed", "steps_left"]
@@ -154,7 +153,7 @@ class _Network:
 
         A penalty that was chosen for many tasks would only harm the model of a single one.
         """
-        if plan.algorithm.recovery is Recovery.GOES_ON or isinstance(plan.algorithm, CertifiedStop):
+        if plan.algorithm.recovery is Recovery.GOES_ON or certifies(plan.config.stop):
             return None
         try:
             return vary(plan, method=Local(), algorithm=on_graph(Local(), plan.config, plan.info)).node(rank)

@@ -9,10 +9,8 @@ exact and on time. Exact averages need every message too, so a method with an as
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import replace
-from typing import Any, TypeVar, cast
+from typing import TypeVar
 
-from dmtl.algorithms.common.solvers import Accelerable, Formed
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Curved, Proximable, Task
@@ -37,29 +35,30 @@ def with_solver(
     """Return the method with its fast solver if that is safe, and with ``solver="gradient"`` otherwise.
 
     ``tasks`` are those that the user has passed in. They may be of different kinds, but all ranks need the same solver.
+    Raises CompatibilityError if the links call for an asynchronous form, and its records would be compressed.
     """
-    method = _with_form(method, config)
-    if not isinstance(method, Accelerable) or method.solver == "gradient":
-        return method
-    fast = replace(cast(Any, method), solver="fast")
     threatened = bool(byzantine) or not screen.linear
-    lossy = Conditions(config.seed, parse_link(config.link)).unreliable or config.asynchronous or config.compressor
-    changing = topology.directed or config.time_varying or config.splits or config.join
-    unsound = threatened or lossy or changing or _needs_gradients(config, tasks)
-    return cast(M, fast if fast.accelerated and not unsound else replace(fast, solver="gradient"))
+    lossy = Conditions(config.seed, parse_link(config.link)).unreliable or config.asynchronous
+    changing = config.time_varying or config.splits or config.join
+    if lossy or changing:
+        method = method._for_incomplete_rounds()
+    if method._is_asynchronous and config.compressor:
+        raise CompatibilityError(
+            f"the asynchronous form of {config.algorithm['name']!r} compares the versions of the records in its "
+            f"messages, and {config.compressor['name']!r} would change them. Leave out --compress."
+        )
+    imperfect = lossy or changing or config.compressor or topology.directed
+    return method._choose_solver(not (threatened or imperfect or _needs_gradients(config, tasks)))
 
 
 def allows_fast_solver(method: Method) -> bool:
     """Return whether a method has a fast solver, and none of its own settings rules that out."""
-    if not isinstance(method, Accelerable) or method.solver == "gradient":
-        return False
-    return bool(replace(cast(Any, method), solver="fast").accelerated)
+    return method._choose_solver(True)._is_accelerated
 
 
 def is_slowed(given: Method, planned: Method) -> bool:
     """Return whether the circumstances of a run have taken from a method the fast solver that its settings allow."""
-    is_signed = planned._sharing is Sharing.SIGNED_MODELS
-    is_plain = isinstance(planned, Accelerable) and not (planned.accelerated or is_signed)
+    is_plain = not (planned._is_accelerated or planned._sharing is Sharing.SIGNED_MODELS)
     return is_plain and allows_fast_solver(given)
 
 
@@ -67,7 +66,7 @@ def explain_solver(given: Method, planned: Method, config: Config, tasks: Sequen
     """Return a sentence if the messages of a run rule out the fast solver. Mini-batches ask for gradients anyway."""
     if not is_slowed(given, planned) or _needs_gradients(config, tasks):
         return []
-    form = ", in its asynchronous form" if isinstance(planned, Formed) and planned.form == "asynchronous" else ""
+    form = ", in its asynchronous form" if planned._is_asynchronous else ""
     return [
         f"{config.algorithm['name']!r} takes solver=gradient{form}, which needs more rounds. Its fast solver is unsafe "
         f"with a screen, Byzantine ranks or imperfect links."
@@ -83,18 +82,3 @@ def _needs_gradients(config: Config, tasks: Sequence[Task]) -> bool:
     """Return whether the losses rule out the fast solvers, whatever the messages are."""
     mixed = len({(isinstance(task, Proximable), isinstance(task, Curved)) for task in tasks}) > 1
     return bool(has_batches(config, tasks) or mixed or config.stream or config.private)
-
-
-def _with_form(method: M, config: Config) -> M:
-    """Return the method in a form that suits the links. Raises CompatibilityError for compressed records."""
-    if not isinstance(method, Formed):
-        return method
-    lossy = Conditions(config.seed, parse_link(config.link)).unreliable or config.asynchronous
-    changing = config.time_varying or config.splits or config.join
-    suited = method.for_unreliable_links() if lossy or changing else method
-    if suited.form == "asynchronous" and config.compressor:
-        raise CompatibilityError(
-            f"the asynchronous form of {config.algorithm['name']!r} compares the versions of the records in its "
-            f"messages, and {config.compressor['name']!r} would change them. Leave out --compress."
-        )
-    return cast(M, suited)

@@ -16,7 +16,6 @@ from math import ceil, exp, isfinite, nan
 import msgspec
 import numpy as np
 
-from dmtl.algorithms.common.solvers import Accelerable, Formed
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.consensus.question import VOTE, vote
 from dmtl.algorithms.consensus.typical import largest_typical
@@ -40,6 +39,7 @@ __all__ = [
     "TRIAL_BESIDE",
     "TRIAL_ROUNDS",
     "agreed_rounds",
+    "certifies",
     "describe_unconverged",
     "measure_descent",
     "needed",
@@ -94,7 +94,7 @@ def with_rounds(
     ``rows`` is the largest number of training rows of a rank. A run ``is_attacked`` if it has Byzantine ranks, or a
     defence that expects them.
     """
-    stop = config.stop or (FAST if isinstance(method, Accelerable) and method.accelerated else DEFAULT)
+    stop = config.stop or (FAST if method._is_accelerated else DEFAULT)
     if method._convergence.ends_by_scores and (config.task or {}).get("name") == "hinge":
         stop = config.stop or HINGE
     if config.rounds:
@@ -104,7 +104,7 @@ def with_rounds(
         return msgspec.structs.replace(config, rounds=max(1, ceil(rows / config.stream)))
     if (own_rounds := method.planned_rounds or method._default_rounds) and not config.stop:
         return msgspec.structs.replace(config, rounds=own_rounds)
-    if isinstance(method, Formed) and method.form == "asynchronous" and not (config.stop or topology.directed):
+    if method._is_asynchronous and not (config.stop or topology.directed):
         return msgspec.structs.replace(config, rounds=_rounds_without_waiting(topology, conditions))
     trusted = not method._sharing.has_messages or not (
         is_attacked or config.compressor or topology.directed or unreliable(conditions, config)
@@ -186,6 +186,11 @@ def unreliable(conditions: Conditions, config: Config) -> str:
         f"link {config.link!r}": conditions.unreliable,
     }
     return next((name for name, present in settings.items() if present), "")
+
+
+def certifies(stop: str) -> bool:
+    """Return whether a stopping criterion, which may be empty, is a bound on the optimality gap."""
+    return bool(stop) and parse_stop(stop).figure == GAP
 
 
 def parse_stop(text: str) -> Goal:

@@ -8,9 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from dmtl.algorithms.common.solvers import Accelerated
 from dmtl.algorithms.wrappers.tuned import Path
-from dmtl.algorithms.wrappers.until import Until
 from dmtl.core._component import Component
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError, DmtlError, unknown
@@ -116,8 +114,7 @@ def swept(method: Voted, text: str, task: Task) -> Voted:
 
     Values that the user gives may be far apart or change the solver, so each of them is trained until convergence.
     """
-    solver = method.inner.inner if isinstance(method.inner, Until) else None
-    follows = isinstance(solver, Accelerated) and solver.trial(task, True) > 0
+    follows = not method.rounds and method.inner._count_trial_rounds(task, True) > 0
     if (
         method.folds > 1
         or not follows

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, ClassVar, Literal, Self, cast, get_args
 
+from dmtl.core._convergence import Convergence
 from dmtl.core.errors import unknown
 from dmtl.core.types import Algorithm, Method, S, Task, Vec, View
 
@@ -26,9 +27,23 @@ class Accelerable(Method):
     solver: Solver
 
     @property
+    def _convergence(self) -> Convergence:
+        return Convergence(cross_validates=True)
+
+    @property
     def accelerated(self) -> bool:
         """Whether its settings ask for the faster solver; a task that cannot serve it still gets gradient steps."""
         return self.solver == "fast"
+
+    @property
+    def _is_accelerated(self) -> bool:
+        return self.accelerated
+
+    def _choose_solver(self, is_exact: bool) -> Self:
+        if self.solver == "gradient":
+            return self
+        fast = replace(cast(Any, self), solver="fast")
+        return cast(Self, fast if fast.accelerated and is_exact else replace(fast, solver="gradient"))
 
 
 class Formed(Accelerable):
@@ -49,6 +64,13 @@ class Formed(Accelerable):
     def accelerated(self) -> bool:
         """Whether it is the replicated form, by ADMM."""
         return self.solver == "fast" and self.form == "replicated"
+
+    @property
+    def _is_asynchronous(self) -> bool:
+        return self.form == "asynchronous"
+
+    def _for_incomplete_rounds(self) -> Self:
+        return self.for_unreliable_links()
 
 
 class Accelerated(Algorithm[S]):
@@ -72,6 +94,9 @@ class Accelerated(Algorithm[S]):
         ``warm``: it starts from the state of a neighbouring value, and not from a model alone.
         """
         return 0
+
+    def _count_trial_rounds(self, task: Task, is_warm: bool) -> int:
+        return self.trial(task, is_warm)
 
     def warmed(self, state: S, task: Task, view: View) -> S:
         """The state with which it goes on from that of other settings, at the end of their trial."""

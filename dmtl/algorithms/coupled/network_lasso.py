@@ -10,6 +10,7 @@ import numpy as np
 from dmtl.algorithms.common.ball import into_ball, into_balls
 from dmtl.algorithms.common.forces import BoundedForce
 from dmtl.algorithms.coupled._couplings import largest
+from dmtl.core._convergence import Convergence
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, rate
 from dmtl.core.task import Smooth
@@ -75,6 +76,7 @@ class NetworkLasso(Algorithm[State], BoundedForce):
     limit: ClassVar[str] = "strength"
     needs: ClassVar[Needs] = Needs.EDGEWISE | Needs.UNDIRECTED | Needs.FRESH
     _preferred_screen: ClassVar[str] = "cs-plus"
+    _convergence: ClassVar[Convergence] = Convergence(cross_validates=True)
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'network-lasso' step_size")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import cast
+from typing import ClassVar, cast
 
 import numpy as np
 
@@ -15,6 +15,7 @@ from dmtl.algorithms.penalties.penalty import columns
 from dmtl.algorithms.regularised._pulled import has_hessian, is_solvable, minimise_pulled_loss
 from dmtl.algorithms.regularised._replicated import Replicated, State
 from dmtl.core._batched.values import each, number
+from dmtl.core._convergence import Convergence
 from dmtl.core.task import Proximable
 from dmtl.core.types import Mask, Task, Vec, View
 
@@ -66,6 +67,8 @@ class Alternating(Replicated, Accelerated[State]):
 
     first_rho: float = _INITIAL_RHO
     """The first value of rho, relative to the largest Lipschitz constant."""
+
+    _convergence: ClassVar[Convergence] = Convergence(settles_abruptly=True)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, q + 2), for a summary and the squared norms of y and w."""

@@ -11,6 +11,7 @@ import numpy as np
 from dmtl.algorithms.regularised._alternating import Alternating
 from dmtl.algorithms.regularised._coordinate_ascent import ascend_active
 from dmtl.algorithms.regularised._replicated import NEEDS, State
+from dmtl.core._convergence import Convergence
 from dmtl.core.random import Purpose
 from dmtl.core.task import Dual
 from dmtl.core.types import Needs, Task, Vec, View
@@ -27,6 +28,7 @@ class DualAlternating(Alternating):
 
     needs: ClassVar[Needs] = NEEDS & ~Needs.SMOOTH | Needs.DUAL
     stackable: ClassVar[bool] = False
+    _convergence: ClassVar[Convergence] = Convergence()
 
     def lacks(self, task: Task) -> str:
         """Return what a certificate needs."""

@@ -11,6 +11,7 @@ import numpy as np
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.penalties.symmetric import square, triangle
+from dmtl.core._convergence import Convergence
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Curved
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
@@ -71,6 +72,7 @@ class Dinuzzo(GraphMethod):
     """number of averages; least squares needs one, and more change nothing"""
 
     needs: ClassVar[Needs] = _NEEDS
+    _convergence: ClassVar[Convergence] = Convergence(cross_validates=True)
 
     def __post_init__(self) -> None:
         if not (isfinite(self.strength) and self.strength > 0):

@@ -9,6 +9,7 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.lifts.lifted import NEEDS, Lifted
 from dmtl.algorithms.penalties.sums import Dirty
 from dmtl.algorithms.regularised._engines import check_engine, make_lifted
+from dmtl.core._convergence import Convergence
 from dmtl.core.strengths import Scaled, Strength
 from dmtl.core.types import Needs
 
@@ -44,6 +45,7 @@ class DirtyModel(GraphMethod, Scaled):
     needs: ClassVar[Needs] = NEEDS
     strengths: ClassVar[tuple[str, ...]] = ("shared", "own")
     dual_norms = Dirty.dual_norms
+    _convergence: ClassVar[Convergence] = Convergence(cross_validates=True)
 
     def __post_init__(self) -> None:
         check_engine("dirty", self.engine, Dirty(self.shared, self.own))

@@ -20,6 +20,7 @@ from dmtl.algorithms.regularised._replicated import State as Inner
 from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.algorithms.regularised.forms import NEEDS, Form, Formed, check_form, make_form
 from dmtl.algorithms.wrappers.certified import Certified
+from dmtl.core._convergence import Convergence
 from dmtl.core.types import Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["Related", "Relationship", "State"]
@@ -103,6 +104,11 @@ class Related(Certified[State], Accelerated[State]):
 
     needs: ClassVar[Needs] = REPLICATED
     recovery: ClassVar[Recovery] = Recovery.RESTARTS
+
+    @property
+    def _convergence(self) -> Convergence:
+        """Trials need no relations."""
+        return Convergence(trial_solver=self.method)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, q + d), for the replicated method's message and the model."""

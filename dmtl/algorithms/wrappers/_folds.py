@@ -55,7 +55,7 @@ def start_fold(choice: Choice, previous: Any, is_warm: bool, view: View) -> Any:
     """Start a trial at the model of the fold's ``previous`` state, or if ``is_warm`` with all that its solver keeps."""
     until = cast(Until, choice.algorithm)
     solver = until.inner
-    rounds = solver.trial(choice.task, is_warm) if isinstance(solver, Accelerated) else 0
+    rounds = solver._count_trial_rounds(choice.task, is_warm)
     if is_warm and rounds:
         warmed = cast(Accelerated[Any], solver).warmed(previous.inner, choice.task, view)
         state = until.around(warmed, choice.task, view)

@@ -162,6 +162,9 @@ class Until(Wrapped[State]):
         """Start the method; raise ConfigError for a metric that the task does not have."""
         return self.around(self.inner.init(x0, task, view), task, view)
 
+    def _count_trial_rounds(self, task: Task, is_warm: bool) -> int:
+        return self.inner._count_trial_rounds(task, is_warm)
+
     def around(self, inner: Any, task: Task, view: View) -> State:
         """Return the state around one of the method."""
         figure, limit, *_ = self.goal

@@ -15,6 +15,7 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.penalties.penalty import Linked, Penalty
 from dmtl.core._claim import Claim
 from dmtl.core._component import default
+from dmtl.core._convergence import Convergence
 from dmtl.core._needs import Sharing
 from dmtl.core.types import Algorithm, Mat, Method, Needs, Task, Vec
 
@@ -42,6 +43,10 @@ class Screenable(GraphMethod):
     screened: bool
     _passes: ClassVar[int] = 4
     """How many records each rank publishes."""
+
+    @property
+    def _convergence(self) -> Convergence:
+        return Convergence(cross_validates=True)
 
     def on_graph(self, info: GraphInfo) -> Algorithm[Any]:
         """Return the algorithm for that graph."""
