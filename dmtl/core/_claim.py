@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
-__all__ = ["UNHEARD", "Claim"]
+from dmtl.core.arrays import Vec
+from dmtl.core.task import Task
+
+__all__ = ["UNHEARD", "Claim", "ForceLimit"]
 
 
 class Claim(NamedTuple):
@@ -22,6 +26,17 @@ class Claim(NamedTuple):
     def describe(self) -> str:
         """Return the claim as one clause."""
         return f"{self.width} ({'proved' if self.is_proved else 'measured, not proved'}; {self.conditions})"
+
+
+class ForceLimit(NamedTuple):
+    """How a method limits the force of each neighbour. Its model ends within force / curvature of learning alone."""
+
+    setting: str
+    """The name of the setting to which the force is proportional."""
+    force: Callable[[Vec], float]
+    """Returns the largest total force on a rank with these edge weights (k,)."""
+    curvature: Callable[[Task], float]
+    """Returns the least curvature of what resists that force, or 0 if none is known."""
 
 
 UNHEARD = Claim("no message of a Byzantine rank moves an honest model", "the messages may be anything", is_proved=True)

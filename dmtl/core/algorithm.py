@@ -7,14 +7,14 @@ outgoing neighbours.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from math import inf
 from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast
 
 import numpy as np
 
-from dmtl.core._claim import Claim
+from dmtl.core._claim import Claim, ForceLimit
 from dmtl.core._component import Component, default
 from dmtl.core._convergence import Convergence
 from dmtl.core._inference import Caution, Inference
@@ -71,6 +71,12 @@ class Method(Component, ABC):
     """Whether a screen gets only models of the task, although a message has several vectors."""
     _absorbs_task_level_effects: ClassVar[bool] = False
     """Whether its intercepts take most of the effect of a column that is constant within each task."""
+    _sends_step_count: ClassVar[bool] = False
+    """Whether its messages carry a number of local steps, which a screened run limits; see `_limit_steps`."""
+    _outlasts_stream: ClassVar[bool] = False
+    """Whether a rank goes on exchanging messages after the last row of its stream, so that sums stay complete."""
+    _has_certificate: ClassVar[bool] = False
+    """Whether its ranks can bound the optimality gap."""
 
     @default
     def _sharing(self) -> Sharing:
@@ -95,6 +101,16 @@ class Method(Component, ABC):
     @default
     def _is_asynchronous(self) -> bool:
         """Whether its ranks relay versioned records and wait for none, so that they cannot vote on the end."""
+        return False
+
+    @default
+    def _force_limit(self) -> ForceLimit | None:
+        """How it can limit the force of each neighbour, or None if it cannot."""
+        return None
+
+    @default
+    def _trains_private_layers(self) -> bool:
+        """Whether it trains the layers of ``--private`` itself, so that they need no step size."""
         return False
 
     @default
@@ -197,6 +213,31 @@ class Method(Component, ABC):
     def _count_trial_rounds(self, task: Task, is_warm: bool) -> int:
         """Return the rounds after which ``--tune`` can judge a setting, or 0 if it must converge first."""
         return 0
+
+    def _for_attackers(self, has_screen: bool, attackers: int) -> Self:
+        """Return the method with its defaults for a run in which no rank has more Byzantine neighbours than these."""
+        return self
+
+    def _limit_steps(self, count_batches: Callable[[], int]) -> Self:
+        """Return the method with a limit on the steps in a message, given the most batches in an epoch of any rank."""
+        return self
+
+    def _for_fixed_rows(
+        self, tasks: Sequence[Task], rounds: int, is_open: Callable[[str], bool]
+    ) -> tuple[Self, list[str]]:
+        """Return the method for a run without a stream, and the sentences that say what has become of it.
+
+        ``tasks`` and ``rounds`` are those that the user has given, if any. It may change a setting that ``is_open``.
+        """
+        return self, []
+
+    def _object_to_stream(self, name: str) -> str:
+        """Return the error message if its settings rule out ``--stream``, or an empty string."""
+        return ""
+
+    def _unwrap(self) -> Method:
+        """Return the method inside the wrappers for private layers and streams."""
+        return self
 
     def _for_repetition(self, steps_jointly: bool) -> Self:
         """Return the settings with which a second run takes the same rounds as one that ``steps_jointly`` or not."""

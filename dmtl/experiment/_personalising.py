@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dmtl.core.errors import CompatibilityError
+from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Method, Needs, Task
 from dmtl.experiment.config import Config, true_format
+from dmtl.experiment.registry import BUILTIN
+from dmtl.experiment.specs import NESTED_KINDS, make, settings
 from dmtl.experiment.termination import certifies
 from dmtl.formats.table import FIRST_FORMAT_WITH_PERSONALISING
 
@@ -37,13 +39,10 @@ def choose_personalising(
         rows = [task._observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks]
         is_linear = all(rows)
         features = rows[0].x.shape[1] if rows[0] else 0
-    name = repr(config.algorithm["name"])
     most_features = _MOST_FEATURES if config.personalise else _MOST_FEATURES_UNASKED
     obstacles = {
         f"needs one of the losses {', '.join(_LOSSES)}, and these tasks have another": not is_linear,
-        f"needs messages of neighbours, and {name} sends none": not method._sharing.has_messages,
-        f"has nothing to add to {name}, which already weighs against learning alone": method._personalises,
-        f"would publish models without the privacy noise of {name}": Needs.CLIPPING in method.needs,
+        **_list_obstacles(method, config.algorithm["name"]),
         "needs all rows at once, and --stream shows only the newest": config.stream,
         "needs whole models, and --private withholds layers": config.private,
         f"would replace the models that --stop {config.stop} certifies": certifies(config.stop),
@@ -55,12 +54,27 @@ def choose_personalising(
     return not obstacle
 
 
-def can_advise(settings: Mapping[str, Any]) -> bool:
+def can_advise(stored: Mapping[str, Any]) -> bool:
     """Return whether a run with these stored settings has not personalised, and could. No user's code is loaded."""
-    algorithm = settings.get("algorithm", {})
+    has_obstacle = any(map(stored.get, ("personalise", "stream", "private"))) or certifies(stored.get("stop", ""))
+    if has_obstacle or (stored.get("task") or {}).get("name") not in _LOSSES:
+        return False
+    algorithm = stored.get("algorithm", {})
     name = algorithm.get("name", "")
-    is_screened_penalty = algorithm.get("screened") and name not in ("dadmm", "mocha", "pdmm")
-    is_excluded = name in ("local", "mixed-model", "empirical-bayes") or name.startswith(("central", "private"))
-    has_obstacle = any(map(settings.get, ("personalise", "stream", "private"))) or certifies(settings.get("stop", ""))
-    is_linear = (settings.get("task") or {}).get("name") in _LOSSES
-    return is_linear and not (is_screened_penalty or is_excluded or has_obstacle)
+    if name not in BUILTIN["algorithm"]:
+        return not algorithm.get("screened")  # It may be a subclass of a screened penalty.
+    types = settings("algorithm", name)
+    try:  # A penalty may be the user's own.
+        method = make("algorithm", {key: one for key, one in algorithm.items() if types.get(key) not in NESTED_KINDS})
+    except ConfigError:
+        return False
+    return not any(_list_obstacles(method, name).values())
+
+
+def _list_obstacles(method: Method, name: str) -> dict[str, bool]:
+    """Return each reason why a method may rule out personalising, and whether this one does."""
+    return {
+        f"needs messages of neighbours, and {name!r} sends none": not method._sharing.has_messages,
+        f"has nothing to add to {name!r}, which already weighs against learning alone": method._personalises,
+        f"would publish models without the privacy noise of {name!r}": Needs.CLIPPING in method.needs,
+    }

@@ -24,7 +24,6 @@ from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen
 from dmtl.experiment.checks import on_rank
 from dmtl.experiment.config import Config
 from dmtl.experiment.termination import TRIAL_ROUNDS, certifies, parse_stop
-from dmtl.experiment.wrappers import bare
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.screens.average import Average
@@ -140,7 +139,8 @@ class NodeFactory:
 
     def _with_common_step(self, task: Task) -> Algorithm[Any]:
         """Give the method the default step size that all ranks share, if it needs one."""
-        if not (self.algorithm.common_step and bare(self.algorithm).step_size is None and isinstance(task, Smooth)):
+        is_open = self.algorithm.common_step and self.algorithm._unwrap().step_size is None
+        if not (is_open and isinstance(task, Smooth)):
             return self.algorithm
         own = 0.0 if self.algorithm.lowers_gain else lipschitz(task, self.algorithm)
         if (smoothness := max(self._smoothness, own)) not in self._by_smoothness:

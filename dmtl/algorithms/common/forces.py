@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Self, cast
 
 import numpy as np
 
+from dmtl.core._claim import ForceLimit
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method, Needs, Task, Vec, View
 
@@ -40,6 +41,13 @@ class BoundedForce(Method):
     def curvature(self, task: Task) -> float:
         """Least curvature of what resists that force; 0: none is known."""
         return task.strong_convexity
+
+    @property
+    def _force_limit(self) -> ForceLimit:
+        return ForceLimit(self.limit, self.force, self.curvature)
+
+    def _for_attackers(self, has_screen: bool, attackers: int) -> Self:
+        return self.defended(has_screen, attackers)
 
 
 class Capped(BoundedForce):

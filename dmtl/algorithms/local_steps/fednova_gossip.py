@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple, Self
 
 import numpy as np
 
@@ -83,12 +84,18 @@ class FedNovaGossip(InnerOuter):
     """the limit of t, or 0 for none; default: with a screen the largest tau_k, which no honest average exceeds"""
 
     common_step: ClassVar[bool] = True
+    _sends_step_count: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'fednova-gossip' step_size")
         check_training("fednova-gossip", self.epochs, self.steps)
         if self.most_steps is not None and self.most_steps < 0:
             raise ConfigError(f"'fednova-gossip' has most_steps={self.most_steps}. Give at least 1, or 0 for no limit.")
+
+    def _limit_steps(self, count_batches: Callable[[], int]) -> Self:
+        if self.most_steps is not None:
+            return self
+        return replace(self, most_steps=self.steps or self.epochs * count_batches())
 
     def outer(self, task: Task | None = None) -> Normalised:
         """Return an average of normalised changes."""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from math import ceil
 from sys import maxsize
-from typing import Any, ClassVar, Literal, NamedTuple, get_args
+from typing import Any, ClassVar, Literal, NamedTuple, Self, get_args
 
 import numpy as np
 from numpy.typing import NDArray
@@ -23,6 +23,15 @@ __all__ = ["ResilientMTL", "State"]
 
 Rule = Literal["loss", "average", "distance", "distance-f", "none"]
 Score = Literal["next-batch", "paper", "held-out"]
+
+_HELD_OUT_NOTE = (
+    "'resilient-mtl' scores its neighbours on held-out rows (score=held-out), because only a stream has the fresh rows "
+    "that its paper uses."
+)
+_FITTED_NOTE = (
+    "'resilient-mtl' scores its neighbours on rows that it has trained on, so it may never cooperate. Use "
+    "score=held-out with tasks that hold out rows, or a stream."
+)
 
 
 class State(NamedTuple):
@@ -152,6 +161,26 @@ class ResilientMTL(Algorithm[State]):
     @property
     def _memory(self) -> Memory:
         return Memory(self.gamma, self._patience // 2, self.start is not None)
+
+    def _for_fixed_rows(
+        self, tasks: Sequence[Task], rounds: int, is_open: Callable[[str], bool]
+    ) -> tuple[Self, list[str]]:
+        """Score on held-out rows. The rank's own model has been fitted to all others, and beats every neighbour there.
+
+        A task without a table of rows may draw fresh ones. A subclass may score in a way of its own, and is left alone.
+        """
+        if type(self) is not ResilientMTL or self.rule != "loss" or self.score == "paper":
+            return self, []
+        method = self
+        notes = []
+        if self.score == "next-batch":
+            if not (is_open("score") and all(task.held_out_rows for task in tasks)):
+                return self, [_FITTED_NOTE] if all(task.training_rows for task in tasks) else []
+            method = replace(self, score="held-out")
+            notes.append(_HELD_OUT_NOTE)
+        if 0 < rounds <= (warm_up := self.least_rounds // 3):
+            notes.append(f"'resilient-mtl' learns alone for at least {warm_up} rounds. Lower warm_up, or run longer.")
+        return method, notes
 
     def _declare_bound(self) -> Claim | None:
         return UNHEARD if self.rule == "none" else None

@@ -13,7 +13,7 @@ from dmtl.core._inference import Inference
 from dmtl.core.random import Purpose, stream
 from dmtl.core.schedules import rate
 from dmtl.core.task import Halving, Layer
-from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mat, Method, Mix, Task, Vec, View
 
 __all__ = ["Personal", "Shared", "State", "starting"]
 
@@ -162,6 +162,9 @@ class Personal(Wrapped[State]):
     inner: Algorithm[Any]
     private: tuple[str, ...]
     """names of the private layers"""
+
+    def _unwrap(self) -> Method:
+        return self.inner._unwrap()
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the method's shape for the shared part."""

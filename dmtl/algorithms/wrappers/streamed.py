@@ -5,13 +5,13 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, NamedTuple, cast
+from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core.task import Windowed
-from dmtl.core.types import Algorithm, Inbox, Mix, S, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Method, Mix, S, Task, Vec, View
 
 __all__ = ["Online", "Serving", "State", "Streamed"]
 
@@ -23,6 +23,8 @@ class Serving(Algorithm[S]):
     """An online method that needs every link: a rank goes on exchanging messages after its last row."""
 
     __slots__ = ()
+
+    _outlasts_stream: ClassVar[bool] = True
 
     @abstractmethod
     def serve(self, state: S, inbox: Inbox, view: View) -> S:
@@ -95,6 +97,9 @@ class Streamed(Wrapped[State]):
 
     inner: Algorithm[Any]
     rows: int
+
+    def _unwrap(self) -> Method:
+        return self.inner._unwrap()
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method on the first rows."""

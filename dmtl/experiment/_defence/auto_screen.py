@@ -16,7 +16,6 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.algorithms.common.forces import BoundedForce
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
@@ -151,7 +150,7 @@ def _rank_screens(config: Config, method: Method, network: Network, tasks_differ
         names = ["trimmed-mean", "median", _JUDGING]
     if tasks_differ and judging is not Judging.SOUND and method._screen_for_few_rows:
         names.insert(0, method._screen_for_few_rows)
-    if tasks_differ and names[0] == "cs-plus" and isinstance(method, BoundedForce):
+    if tasks_differ and names[0] == "cs-plus" and method._force_limit:
         names.insert(1, "self-centred-clipping")  # It needs only two neighbours, and the method bounds the rest.
     return names
 

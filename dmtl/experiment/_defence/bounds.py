@@ -3,22 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import replace
 from math import ceil
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TypeVar
 
-from dmtl.algorithms.common.forces import BoundedForce, Capped
 from dmtl.core.errors import CompatibilityError
-from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task
 from dmtl.core.types import Method, Needs, Screen
 from dmtl.experiment.config import Config
 from dmtl.experiment.specs import make
-from dmtl.experiment.termination import GAP, parse_stop
+from dmtl.experiment.termination import certifies
 from dmtl.network.topology import Topology
-
-if TYPE_CHECKING:
-    from dmtl.algorithms.local_steps.fednova_gossip import FedNovaGossip
 
 __all__ = ["defended", "ends_personalised", "exposed", "limit_steps", "starts_alone"]
 
@@ -27,12 +21,12 @@ M = TypeVar("M", bound=Method)
 
 def defended(method: M, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config) -> M:
     """Return the method with the defaults that suit this screen and these Byzantine ranks."""
-    if not isinstance(method, BoundedForce):
+    if not (limit := method._force_limit):
         return method
     most_attackers = max(exposed(topology, byzantine).values(), default=0)
-    defended_method = method.defended(not screen.linear, most_attackers)
-    certified = config.stop and parse_stop(config.stop).figure == GAP and Needs.DUAL in defended_method.needs
-    if certified and isinstance(defended_method, Capped) and defended_method.cap is not None:
+    defended_method = method._for_attackers(not screen.linear, most_attackers)
+    has_limit = getattr(defended_method, limit.setting) is not None
+    if certifies(config.stop) and Needs.DUAL in defended_method.needs and has_limit:
         raise CompatibilityError(
             f"--stop {config.stop} certifies {config.algorithm['name']!r} with unbounded duals, and a cap or a screen "
             f"bounds them. Use --stop settled=0.1%, or leave out cap and screen."
@@ -45,16 +39,14 @@ def limit_steps(method: M, screen: Screen, config: Config, longest: int, tasks: 
 
     ``longest`` is the largest number of rows of a rank, and ``tasks`` are those that the user has passed in, if any.
     """
-    is_fednova = is_instance_of(method, "dmtl.algorithms.local_steps.fednova_gossip:FedNovaGossip")
-    fednova = cast("FedNovaGossip", method)
-    if screen.linear or not is_fednova or fednova.most_steps is not None:
-        return method
-    if tasks:
-        batches = max(task.batches for task in tasks)
-    else:
+
+    def count_batches() -> int:
+        if tasks:
+            return max(task.batches for task in tasks)
         batch = make("task", config.task).batch if config.task else 0
-        batches = ceil(longest / batch) if batch else 1
-    return cast(M, replace(fednova, most_steps=fednova.steps or fednova.epochs * batches))
+        return ceil(longest / batch) if batch else 1
+
+    return method if screen.linear else method._limit_steps(count_batches)
 
 
 def ends_personalised(config: Config) -> bool:

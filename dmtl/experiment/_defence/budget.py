@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from dmtl.algorithms.common.forces import BoundedForce
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method, Needs
@@ -90,8 +89,7 @@ def infer_budgets(config: Config, method: Method, network: Network, info: GraphI
 
 def find_screened_needs(method: Method, info: GraphInfo) -> Needs:
     """Return what a method needs in a run that has a screen."""
-    if isinstance(method, BoundedForce):
-        method = method.defended(True, 0)
+    method = method._for_attackers(True, 0)
     if not info.topology.directed:
         method = method._bind_to_graph(info)
     return method.needs

@@ -31,8 +31,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl._inputs.kinds import Kind, mark
-from dmtl.algorithms.common.forces import BoundedForce
-from dmtl.core._claim import UNHEARD, Claim
+from dmtl.core._claim import UNHEARD, Claim, ForceLimit
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Needs, Vec
 from dmtl.experiment._checked_run import Plan, tasks_of
@@ -121,35 +120,36 @@ def _assess_method(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
         return Guarantee(claim.describe())
     if not attackers:
         return Guarantee(UNHEARD.describe())
-    if not isinstance(plan.method, BoundedForce):
+    if not (limit := plan.method._force_limit):
         return _withhold(f"{name!r} has a defence of its own, but states no bound over a whole run")
     if plan.config.tune:
         return _withhold(f"--tune may change the settings on which the bound of {name!r} rests")
-    if not plan.method.force(np.ones(1)):
+    if not limit.force(np.ones(1)):
         return Guarantee(UNHEARD.describe())
-    return _assess_force(plan, plan.method, attackers)
+    return _assess_force(plan, limit, attackers)
 
 
 def _withhold(weakness: str) -> Guarantee:
     return Guarantee(weakness=weakness, warning=mark(Kind.UNBOUNDED, f"{BEYOND}{weakness}."))
 
 
-def _assess_force(plan: Plan, method: BoundedForce, attackers: Mapping[int, int]) -> Guarantee:
+def _assess_force(plan: Plan, limit: ForceLimit, attackers: Mapping[int, int]) -> Guarantee:
     """Return the ball in which a limited force leaves the neighbours of Byzantine ranks, unless it is vacuous."""
 
     def find_radius(rank: int, task: Task) -> float:
-        force = method.force(plan.topology.view(rank, 0).couplings)
-        curvature = method.curvature(task)
+        force = limit.force(plan.topology.view(rank, 0).couplings)
+        curvature = limit.curvature(task)
         return force / curvature if curvature > 0 else inf
 
-    balls = measure_balls(tasks_of(plan), attackers, find_radius, method.curvature)
+    balls = measure_balls(tasks_of(plan), attackers, find_radius, limit.curvature)
     widest = balls[0]
     if widest.share < 1:
         width = f"an attacked model ends within {ceil(100 * widest.share)} % of its length of the locally trained one"
         return Guarantee(Claim(width, f"{_ANY_ATTACKERS}; assumes that the run converges", True).describe())
     remedy = "Use"
     if widest.share < inf:
-        remedy = f"Lower {method.limit} below {getattr(method, method.limit) / widest.share:.2g}, raise l2, or use"
+        largest = getattr(plan.method, limit.setting) / widest.share
+        remedy = f"Lower {limit.setting} below {largest:.2g}, raise l2, or use"
     name = plan.config.algorithm["name"]
     warning = (
         f"the bound of {name!r} is void on these data for {sum(ball.share >= 1 for ball in balls)} of {len(balls)} "

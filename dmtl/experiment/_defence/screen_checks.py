@@ -7,7 +7,6 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.algorithms.common.forces import BoundedForce
 from dmtl.algorithms.wrappers.personal import Shared
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import (
@@ -20,7 +19,7 @@ from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import DEFENDED_RELATIVES
 from dmtl.experiment.specs import describe_screen, make
-from dmtl.experiment.wrappers import bare, private_layers
+from dmtl.experiment.wrappers import private_layers
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
 from dmtl.screens.piped import Piped
@@ -143,7 +142,7 @@ def check_screen(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: in
             f"{config.screen[-1]['name']!r} judges models, and {config.algorithm['name']!r} sends other vectors. "
             f"Use 'diffusion', 'laplacian' or 'network-lasso', or another screen."
         )
-    halves = isinstance(task, Halving) and bare(algorithm)._offers_halves
+    halves = isinstance(task, Halving) and algorithm._unwrap()._offers_halves
     if lack := screen.lacks(task, halves):
         raise CompatibilityError(f"{config.screen[-1]['name']!r} with rank {rank}'s {name_task(task)}: {lack}")
 
@@ -158,7 +157,7 @@ def object_to_data(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: 
             f"Hold some out: --held-out 0.3, or give each rank more rows."
         )
     vectors = algorithm.message_shape(task)[0]
-    if vectors != 1 and not (algorithm.divides_rows or bare(algorithm)._screens_only_models):
+    if vectors != 1 and not (algorithm.divides_rows or algorithm._unwrap()._screens_only_models):
         yield (
             f"{config.screen[-1]['name']!r} judges models, and a message of {config.algorithm['name']!r} has {vectors} "
             f"vectors, not all of which are models. Use 'diffusion', 'laplacian' or 'network-lasso'."
@@ -192,7 +191,7 @@ def advise_defence(config: Config) -> str:
     method = make("algorithm", config.algorithm)
     if screened := method._screened_form():
         return "" if screened == method else " --screen auto turns its defence on."
-    takes_cap = isinstance(method, BoundedForce) and config.algorithm.get("relations") != "learned"
+    takes_cap = method._force_limit and config.algorithm.get("relations") != "learned"
     if takes_cap and config.screen[-1]["name"] == "average":
         return " --screen auto turns its defence on."
     relative = DEFENDED_RELATIVES.get(config.algorithm["name"])

@@ -148,7 +148,7 @@ def read_rows(
         rows = [np.arange(0)] * ranks
         for rank in own.ranks:
             rows[rank] = by_task[starts[rank] : starts[rank + 1]]
-        counts_rows = config.stream or config.algorithm["name"] == "fednova-gossip"
+        counts_rows = config.stream or method._sends_step_count
         longest = max(own.ask("number of rows", lambda rank: len(rows[rank]), int)) if counts_rows else 0
     else:
         narrow_source = _keep_stored_type(source, data, config) if collective else None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -24,13 +25,14 @@ from dmtl.experiment._defence.powerless import warn_of_powerless
 from dmtl.experiment._defence.screen_checks import advise_defence
 from dmtl.experiment._own_components import explain_knowledge, warn_of_ignored_batches
 from dmtl.experiment.checks import check_run
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.solvers import explain_solver, with_solver
-from dmtl.experiment.specs import Spec, describe_screen, explicit, make, make_screen
+from dmtl.experiment.specs import Given, Spec, describe_screen, explicit, make, make_screen
 from dmtl.experiment.stages.network import Network
 from dmtl.experiment.termination import with_rounds
 from dmtl.experiment.tuning import HELD_OUT as TUNED_ON
 from dmtl.experiment.wrappers import wrapped
+from dmtl.formats.table import FIRST_FORMAT_WITH_HELD_OUT_SCORES
 
 __all__ = ["Learning", "describe_unfinished", "learning", "on_graph"]
 
@@ -69,11 +71,9 @@ def learning(
     can_validate = all(task.held_out_rows for task in tasks)
     info = describe_graph(config, network)
     chain, inferences = infer_budgets(config, method, network, info)
-    if config.algorithm["name"] == "resilient-mtl":
-        from dmtl.experiment._fixed_rows import choose_scores  # It loads that method.
-
-        method, score_notes = choose_scores(method, config, tasks)
-        inferences += score_notes
+    if not config.stream:
+        method, notes = method._for_fixed_rows(tasks, config.rounds, partial(_is_open, config))
+        inferences += notes
     config = replace(config, screen=chain)
     *pre_screens, screen_spec = config.screen
     wants_defence = is_auto(config)
@@ -111,6 +111,12 @@ def learning(
         warnings.append(unfinished)
     config = replace(config, algorithm=explicit("algorithm", method, config.algorithm), screen=describe_screen(screen))
     return Learning(config, info, method, wrapped(bound, config, info), screen, warnings, inferences)
+
+
+def _is_open(config: Config, setting: str) -> bool:
+    """Return whether a method may choose a setting. The spec of an object names all, so there each counts as open."""
+    is_unnamed = setting not in config.algorithm or isinstance(config.algorithm, Given)
+    return is_unnamed and true_format(config) >= FIRST_FORMAT_WITH_HELD_OUT_SCORES
 
 
 def describe_unfinished(method: Method, config: Config, planned_rounds: int = 0) -> str:

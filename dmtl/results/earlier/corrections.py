@@ -18,7 +18,6 @@ from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Needs
 from dmtl.experiment.config import true_format
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.wrappers import bare
 from dmtl.formats.table import (
     FIRST_FORMAT_WITH_BOUNDED_SLOPES,
     FIRST_FORMAT_WITH_FILLED_PLACES,
@@ -146,7 +145,7 @@ def _list_faults(plan: Plan, node: Node) -> list[str]:
 def _took_own_step(plan: Plan, node: Node) -> bool:
     method = plan.algorithm
     common = isinstance(method, Algorithm) and method.common_step  # A central method is no Algorithm yet.
-    return common and bare(method).step_size is None and isinstance(node.task, Smooth)
+    return common and method._unwrap().step_size is None and isinstance(node.task, Smooth)
 
 
 def _has_ignored_weights(plan: Plan) -> bool:

@@ -118,6 +118,18 @@ class MedianPull(Algorithm[State]):
         check_training("median-pull", 1, self.steps or None)
         check_schedule(self.step_size, "'median-pull' step_size")
 
+    @property
+    def _trains_private_layers(self) -> bool:
+        return self.hold_out > 0 or self.trust_majority is not None
+
+    def _object_to_stream(self, name: str) -> str:
+        if not self.hold_out:
+            return ""
+        return (
+            f"{name!r} keeps some rows out of its training, and --stream trains on each row once. "
+            f"Use {name}:checks=true,step_size=0.001, or leave out --stream."
+        )
+
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, and train once."""
         state = self.make_state(x0, len(view.sources))
