@@ -176,6 +176,130 @@ def test_no_module_uses_the_private_attributes_of_another():
     assert not {use for use in uses if not use.endswith(NOT_OURS)}
 
 
+def list_method_classes() -> set[str]:
+    """The classes that only some methods have: all below ``Method`` and ``Scaled``, except ``Algorithm``."""
+    classes = [one for path in modules().values() for one in read_usage(path).classes]
+    names = {"Method", "Scaled"}
+    while more := {one.name for one in classes if one.bases & names} - names:
+        names |= more
+    return names - {"Method", "Algorithm"}
+
+
+class MethodTests:
+    """Finds the places at which the code of ``experiment/`` asks which method it has.
+
+    Each of these counts once, however many classes or names it mentions:
+
+    * ``isinstance``, ``issubclass``, a comparison of ``type(...)``, a pattern or a table with a class of some methods;
+    * the import path of a class in ``dmtl.algorithms``, where it is written, so each row of a table counts;
+    * a comparison, ``startswith``, pattern or look-up with the names of methods. 'auto' alone is no evidence, since
+      many settings have that value;
+    * a call of a function of one argument that only returns such a test. Its own body then does not count again.
+
+    Constants of modules stand for their values.
+    """
+
+    def __init__(self) -> None:
+        from dmtl.algorithms import COMPONENTS
+
+        folders = ("experiment", "algorithms")
+        self.trees = {name: ast.parse(path.read_text()) for name, path in modules().items() if name.startswith(folders)}
+        self.classes = list_method_classes()
+        self.names = {*COMPONENTS["algorithm"]} - {"auto"}
+        self.constants = {
+            ast.unparse(node.targets[0] if isinstance(node, ast.Assign) else node.target): node.value
+            for name, tree in self.trees.items()
+            for node in tree.body
+            if name.startswith("experiment") and isinstance(node, ast.Assign | ast.AnnAssign)
+        }
+        self.predicates: set[str] = set()
+        functions = [node for tree in self.trees.values() for node in tree.body if isinstance(node, ast.FunctionDef)]
+        unary = [one for one in functions if len(one.args.args) == 1]
+        short = [one for one in unary if len(one.body) == 1 + bool(ast.get_docstring(one))]
+        while more := {one.name for one in short if self.is_asked_in(one.body[-1])} - self.predicates:
+            self.predicates |= more
+
+    def is_asked_in(self, statement: ast.stmt) -> bool:
+        is_text = isinstance(getattr(statement, "value", None), ast.JoinedStr)
+        return isinstance(statement, ast.Return) and not is_text and any(map(self.is_test, ast.walk(statement)))
+
+    def mentions(self, node: ast.AST, words: set[str]) -> bool:
+        """Whether an expression has one of these words as a class or a string. Of a table only the keys count."""
+        match node:
+            case ast.Name(word) if word.isupper() and word in self.constants:
+                return self.mentions(self.constants[word], words)
+            case ast.Name(word) | ast.Attribute(_, word) if word[0].isupper():
+                return word in words
+            case ast.Constant(word):
+                return word in words
+        parts = filter(None, node.keys) if isinstance(node, ast.Dict) else ast.iter_child_nodes(node)
+        return any(self.mentions(part, words) for part in parts)
+
+    def is_test(self, node: ast.AST) -> bool:
+        match node:
+            case ast.Call(ast.Name("isinstance" | "issubclass"), [_, kinds]) | ast.MatchClass(kinds):
+                return self.mentions(kinds, self.classes)
+            case ast.Compare(ast.Call(ast.Name("type"))):
+                return self.mentions(node, self.classes)
+            case ast.Dict(keys):
+                return any(isinstance(key, ast.Name) and key.id in self.classes for key in keys)
+            case ast.Constant(str(text)):
+                return text.startswith("dmtl.algorithms.")
+            case ast.Call(ast.Name(name)):
+                return name in self.predicates
+            case ast.Call(ast.Attribute(_, "startswith"), [prefixes]):
+                texts = (part.value for part in ast.walk(prefixes) if isinstance(part, ast.Constant))
+                return any(len(text) > 3 and name.startswith(text) for text in texts for name in self.names)
+            case ast.Call(ast.Attribute(ast.Name() as table, "get")) | ast.Subscript(ast.Name() as table):
+                return self.mentions(table, self.names)
+            case ast.Compare() | ast.MatchValue():
+                return self.mentions(node, self.names)
+        return False
+
+    def list_places(self) -> list[str]:
+        planner = {name: tree for name, tree in self.trees.items() if name.startswith("experiment")}
+        called = {call for name in planner for call in calls(modules()[name])} & self.predicates
+        return [
+            f"{name}:{node.lineno}: {ast.unparse(node)}"
+            for name, tree in planner.items()
+            for statement in tree.body
+            if getattr(statement, "name", "") not in called
+            for node in ast.walk(statement)
+            if self.is_test(node)
+        ]
+
+
+@cache
+def find_method_tests() -> MethodTests:
+    return MethodTests()
+
+
+def test_the_planner_seldom_asks_which_method_it_has():
+    """A method declares what the planner needs, as a member of ``Method``. This limit may only fall."""
+    places = find_method_tests().list_places()
+    assert len(places) <= 15, "\n".join(places)
+
+
+@pytest.mark.parametrize(
+    ("source", "is_counted"),
+    [
+        ("isinstance(method, Local | CentralMethod)", True),
+        ("issubclass(kind, (Formed, int))", True),
+        ("type(method) is Alternating", True),
+        ("{Local: plan_local}", True),
+        ("'dmtl.algorithms.coupled.local:Local'", True),
+        ("name in ('auto', 'mocha')", True),
+        ("name.startswith('central')", True),
+        ("DEFENDED_RELATIVES.get(name)", True),
+        ("has_form(kind)", True),
+        ("isinstance(task, Smooth)", False),
+        ("screen == 'auto'", False),
+    ],
+)
+def test_each_way_to_ask_for_a_method_is_counted(source, is_counted):
+    assert find_method_tests().is_test(ast.parse(source, mode="eval").body) == is_counted
+
+
 def test_what_computes_touches_no_file_clock_or_network():
     reads_files = {"network.generators.files", "network.time_varying.file"}
     for name, path in modules().items():
