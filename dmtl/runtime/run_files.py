@@ -129,8 +129,7 @@ class RunFiles(Observer):
             run.tell(f"{self.folder} is finished already: all {config.rounds} rounds are done{deaths}")
             return False
         run.tell(f"{self.folder} goes on from round {first}")
-        last_step = describe_stopped_personalising(self._plan, backend.nodes[0].task.dim)
-        if corrected := describe_stopped_fit(saved_settings(self.folder)) or last_step:
+        if corrected := describe_stopped_fit(saved_settings(self.folder)) or describe_stopped_personalising(self._plan):
             run.tell(corrected, warning=True, urgent=backend.first)
         if corrected := describe_stopped_screen(self._plan):
             run.tell(corrected)

@@ -16,6 +16,7 @@ from dmtl.algorithms.penalties.penalty import Penalty
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Needs
+from dmtl.experiment._checked_run import tasks_of
 from dmtl.experiment.config import true_format
 from dmtl.experiment.plan import Plan
 from dmtl.formats.table import (
@@ -90,7 +91,7 @@ def describe_stopped_fit(stored: Mapping[str, Any]) -> str:
     return f"release {release} began this run. It finishes with the corrected estimator, so its figures may differ."
 
 
-def describe_stopped_personalising(plan: Plan, parameters: int) -> str:
+def describe_stopped_personalising(plan: Plan) -> str:
     """Return a warning if a release with another last step for two classes or wide tasks has begun the run."""
     config = plan.config
     if not config.personalise or true_format(config) >= FIRST_FORMAT_WITH_BOUNDED_SLOPES:
@@ -98,7 +99,7 @@ def describe_stopped_personalising(plan: Plan, parameters: int) -> str:
     from dmtl.algorithms._auto.alone import AUTO_PARAMETERS  # Other runs need not load it.
 
     has_two_classes = config.task is not None and config.task["name"] == "logistic"
-    if not (has_two_classes or parameters > AUTO_PARAMETERS):
+    if not (has_two_classes or tasks_of(plan).get(plan.held[0]).dim > AUTO_PARAMETERS):
         return ""
     return "release 0.8.0 began this run. Its last step has been corrected, so the personalised models may differ."
 
