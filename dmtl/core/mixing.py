@@ -180,7 +180,9 @@ class Mixer(Mix):
         valid = self.inbox.valid
         used = valid
         filled = None
-        if not valid.all():
+        # For a single node, a list is faster than a call of numpy.
+        is_complete = all(valid.tolist()) if type(valid) is np.ndarray else valid.all()
+        if not is_complete:
             filled = rule.vacancies.choose(valid, self.round_weights) if rule.vacancies else None
             used = valid if filled is None else valid | filled
             rows = select_rows(rows, np.concatenate(([True], used)))
@@ -195,10 +197,10 @@ class Mixer(Mix):
         mixed = rule.screen(rows, view.weights, self.memory[row], self._get_task(row), view)
         # Only a neighbour whose own message has reached the screen gets trust.
         trust = np.zeros(len(valid), rule.dtype, like=valid)
-        trust[used] = mixed.trust
+        trust[slice(None) if is_complete else used] = mixed.trust
         if filled is not None:
             trust[filled] = 0
-        return self._keep(row, mixed._replace(trust=trust))
+        return self._keep(row, Mixed(mixed.value, trust, mixed.memory, mixed.status))
 
     def _get_task(self, row: int) -> Task:
         # Creating the tasks may be costly, and a plain average does not need them.

@@ -88,15 +88,23 @@ class Personalised(Wrapped[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Note the models that have arrived, take the method's step, and after its last one personalise."""
         received = self.inner._read_models(state.inner, inbox.messages, view)
+        x, _, models, is_heard, sends_models, is_finished, first_models = state
         if received is not None:
+            sends_models = True
             valid = inbox.valid
-            models = np.where(valid[:, None], received, state.models)
-            if state.first_models is not None:
-                state = state._replace(first_models=np.where(state.is_heard[:, None], state.first_models, models))
-            state = state._replace(models=models, is_heard=state.is_heard | valid, sends_models=True)
+            # For a single node, lists tell faster than numpy that a round is as usual.
+            flags = valid.tolist() if type(valid) is np.ndarray else None
+            replaces_all = flags and all(flags) and received.dtype == models.dtype
+            models = received.copy() if replaces_all else np.where(valid[:, None], received, models)
+            if not flags or type(is_heard) is not np.ndarray or flags != is_heard.tolist():
+                if first_models is not None:
+                    first_models = np.where(is_heard[:, None], first_models, models)
+                is_heard = is_heard | valid
         inner = self.inner.step(state.inner, inbox, mix, task, view)
         if inner is not state.inner:
-            state = state._replace(x=inner.x, inner=inner, is_finished=False)
+            x = inner.x
+            is_finished = False
+        state = State(x, inner, models, is_heard, sends_models, is_finished, first_models)
         return self._finish(state, task) if view.round + 1 >= self.rounds or self.inner.done(inner) else state
 
     def _finish(self, state: State, task: Task) -> State:
