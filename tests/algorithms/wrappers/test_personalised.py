@@ -96,6 +96,17 @@ def test_kept_axes_have_the_exact_curvature_along_each_axis(monkeypatch, setting
     np.testing.assert_allclose([*kept.mean_row, kept.level], [*exact.mean_row, exact.level])
 
 
+def test_steps_on_kept_axes_approach_the_posterior_from_a_far_too_sharp_model(monkeypatch):
+    monkeypatch.setattr("dmtl.algorithms.wrappers._personalised.geometry.AUTO_PARAMETERS", 0)
+    task = make_tasks("three", rows=60)[0]
+    model = learn_alone([task])[0]
+    prior = np.eye(len(RATIOS))[5:6] + 1e-300
+    near, far = (
+        Quadratic(task, Geometry(task), start).average(np.zeros((1, 8, 3)), prior) for start in (model, 4 * model)
+    )
+    assert far.log_evidence == pytest.approx(near.log_evidence, abs=5)  # Full steps miss it by 88.
+
+
 def test_decompose_gives_constant_features_axes_of_their_own():
     x = np.random.default_rng(0).normal(size=(9, 5)) * [1, 0, 3, 0, 1]
     scales = np.arange(1.0, 6.0)

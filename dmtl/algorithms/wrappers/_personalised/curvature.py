@@ -28,6 +28,8 @@ class Curvature(NamedTuple):
     """(p,) Not standardised, and zero without an intercept."""
     level: float
     """The sum of the weights, or zero without an intercept."""
+    is_exact: bool = True
+    """Whether the axes are eigenvectors. Otherwise the curvature in other directions may be larger than it seems."""
 
 
 def centre_moments(moments: Mat, has_intercept: bool) -> tuple[Mat, Vec]:
@@ -70,8 +72,8 @@ class RotatedRows:
         """Return the curvature along the axes, if the rows have these ``weights`` (m,)."""
         values = weights @ self._squares
         if self._x.shape[1] == len(self._axes):
-            return Curvature(values, self._axes, self._mean_row, 0.0)
+            return Curvature(values, self._axes, self._mean_row, 0.0, is_exact=False)
         total = float(weights.sum())
         mean_row = (self._x.T @ weights)[:-1] / total
         shift = (mean_row - self._mean_row) / self._scales @ self._axes
-        return Curvature(np.maximum(values - total * shift**2, 0), self._axes, mean_row, total)
+        return Curvature(np.maximum(values - total * shift**2, 0), self._axes, mean_row, total, is_exact=False)

@@ -26,6 +26,7 @@ _LEVEL_VARIANCES = np.array([0.04, 0.13, 0.4, 1.3, 4.0, 100.0])
 _LEVEL_PRIOR = np.array([0.125, 0.175, 0.125, 0.05, 0.025, 0.5])
 """With even odds a task's level is its own, for which the last variance stands."""
 _NEWTON_STEPS = 5
+_HALVINGS = 3
 _SETTLED = 0.3
 """A change of the log evidence below which no further step is taken."""
 _TINY = 1e-300
@@ -55,6 +56,7 @@ class Quadratic:
         self._dof = task.training_rows - geometry.has_intercept
         self._mean_row = curvature.mean_row
         self._feature_axes = curvature.axes
+        self._is_exact = curvature.is_exact
         score_values, score_axes = np.linalg.eigh(scores)
         score_values = np.maximum(score_values, 0)
         level_gradient = gradient[-len(scores) :] * geometry.has_intercept / self._unit
@@ -119,7 +121,9 @@ class Quadratic:
             deviances = self._dof * np.log(squares)
             noise_vars = squares / max(self._dof, 1)
         else:  # The expansion is poor far from its model, so each posterior mean is charged its true misfit.
-            misfits = [self._task._compute_misfits(models) for models in self._apply(moves)]
+            misfits = np.array([self._task._compute_misfits(models) for models in self._apply(moves)])
+            if not self._is_exact:
+                self._backtrack(moves, misfits, penalties, offsets[:, 0], variances[:, 0])
             deviances = 2 * np.fmin(misfits, 1 / _TINY) + penalties + np.log1p(LEVEL_VAR * self.level_values).sum()
             noise_vars = np.ones_like(deviances)
         log_weights = np.log(prior[:, : len(ratios)]) - (deviances + volumes) / 2
@@ -128,6 +132,18 @@ class Quadratic:
         uncertainties = noise_vars * (variances / (1 + variances * self._values) @ new_variances)
         model = self._apply(weights @ moves.reshape(len(weights), -1))
         return Posterior(model, log_evidence, weights @ noise_vars.ravel(), weights @ uncertainties.ravel())
+
+    def _backtrack(self, moves: Block, misfits: Mat, penalties: Mat, offsets: Mat, variances: Vec) -> None:
+        """Halve in place the ``moves`` (a, r, p c) that lower their posterior density, and renew their two costs."""
+        costs_at_start = 2 * self._misfit + np.vecdot(offsets, offsets)[:, None] / variances
+        for _ in range(_HALVINGS):
+            means, ratios = np.nonzero(~(2 * misfits + penalties <= costs_at_start))
+            if not len(means):
+                return
+            shorter = moves[means, ratios] / 2
+            moves[means, ratios] = shorter
+            misfits[means, ratios] = self._task._compute_misfits(self._apply(shorter))
+            penalties[means, ratios] = np.square(shorter - offsets[means]).sum(axis=1) / variances[ratios]
 
     def share_level(self, offset: Vec, noise_var: float) -> Vec:
         """Return the posterior mean (c,) of a change of the level, if that of the neighbours lies at ``offset``."""
