@@ -52,6 +52,15 @@ def test_streams_named_scores_and_earlier_formats_keep_their_rows(settings, is_t
     assert ("may never cooperate" in " ".join(plan.inferences)) == is_told
 
 
+class OwnScores(ResilientMTL):
+    """A user's variant."""
+
+
+def test_a_subclass_keeps_its_rows():
+    plan = make_plan(algorithm=OwnScores())
+    assert (plan.method.score, plan.config.held_out) == ("next-batch", 0)
+
+
 def test_given_tasks_are_scored_on_held_out_rows_only_if_all_have_some():
     config = dmtl.Config(algorithm="resilient-mtl", rounds=5)
     for held_out, score in ((0.0, "next-batch"), (0.3, "held-out")):
