@@ -41,22 +41,36 @@ class State(NamedTuple):
 class Laplacian(Accelerated[State], Accelerable):
     r"""Multi-task learning with a Laplacian regulariser: each rank its own model, close to those of its neighbours.
 
-    Problem: min sum_k f_k(x_k) + (strength / 2) sum_{edges kl} w_kl a_kl |x_k - x_l|^2, w the symmetric mixing weights,
-    a the graph's edge weights (1 if none); that of 'central-fista:penalty=(laplacian)'. 'mocha', 'pmtl' and others have
-    no factor w_kl. With metropolis weights it is 1 / (1 + the larger degree of k and l). Intercepts are coupled like
-    all other parameters: if targets have very different means, centre them or choose a weaker strength.
-    Update: x_k+ = argmin_x f_k(x) + rho_k / 2 |x - z_k + p_k / rho_k|^2;  z_k+ = x_k+ + beta_k (x_k+ - x_k), with the
-    pull p_k = strength sum_l w_kl a_kl (z_k - z_l) and rho_k = 2 strength sum_l w_kl a_kl. beta_k rises to
-    (1 - q) / (1 + q), q^2 = m_k / (m_k + rho_k), m_k the modulus of f_k. These are accelerated proximal gradients with
-    the loss as the proximal part, so the rounds do not depend on the largest curvature. A proximal map without a closed
-    form is used where L_k > 100 rho_k; elsewhere x_k+ = z_k - (grad f_k(z_k) + p_k) / (L_k + rho_k) costs less.
-    With solver=gradient or a step size, for tasks without a proximal map, and wherever messages may be false, late,
-    lost or inexact, there is no momentum: x_k+ = x_k - mu (grad f_k(x_k) + strength c_k (x_k - mix_k)), c_k the largest
-    edge weight of the rank, and mix_k the average with the weights w_kl a_kl / c_k.
-    Convergence: that is gradient descent on the joint objective, so constant mu_k <= 1 / (L_k + 2 strength c_k) reach
-    its exact minimiser. strength = 0 learns without cooperation; strength -> infinity is consensus. On a time-varying
-    graph w changes in each round, and the gradient is stochastic: with a constant mu models keep moving at a distance
-    of about sqrt(mu) from the minimiser for the mean weights; with '3/t' they reach it.
+    Problem: min sum_k f_k(x_k) + (strength / 2) sum_{edges kl} w_kl a_kl |x_k - x_l|^2. Here w are the symmetric mixing
+    weights, and a the graph's edge weights, which are 1 if it has none.
+
+    Update: in the plain form, each rank k sends x_k to its neighbours, and takes a gradient step:
+        p_k = strength sum_l w_kl a_kl (x_k - x_l)
+        x_k+ = x_k - mu (grad f_k(x_k) + p_k)
+    The pull p_k is computed as strength c_k (x_k - mix_k), where c_k is the largest edge weight of the rank, and mix_k
+    the average with the weights w_kl a_kl / c_k. A screen takes the place of that average.
+
+    The plain form runs with solver=gradient or a step size, for tasks without a proximal map, and wherever messages may
+    be false, late, lost or inexact. Otherwise a rank sends an extrapolated model z_k, and takes an accelerated proximal
+    gradient step with the loss as the proximal part:
+        p_k = strength sum_l w_kl a_kl (z_k - z_l)
+        rho_k = 2 strength sum_l w_kl a_kl
+        x_k+ = argmin_x f_k(x) + rho_k / 2 |x - z_k + p_k / rho_k|^2
+        z_k+ = x_k+ + beta_k (x_k+ - x_k)
+    The momentum beta_k rises to (1 - q) / (1 + q), where q^2 = m_k / (m_k + rho_k), and f_k is m_k-strongly convex. So
+    the number of rounds does not depend on the largest curvature L_k. A proximal map without a closed form is used only
+    where L_k > 100 rho_k. Elsewhere the step x_k+ = z_k - (grad f_k(z_k) + p_k) / (L_k + rho_k) costs less.
+
+    Convergence: the plain form is gradient descent on the joint objective, so constant mu_k <= 1 / (L_k + 2 strength
+    c_k) reach its exact minimiser. On a time-varying graph w changes in each round, and the gradient is stochastic.
+    With a constant mu the models then keep moving at a distance of about sqrt(mu) from the minimiser for the mean
+    weights, and with '3/t' they reach it.
+
+    With strength = 0 each rank learns alone, and strength -> infinity is consensus. Intercepts are coupled like all
+    other parameters, so if targets have very different means, centre them or choose a weaker strength. The problem is
+    that of 'central-fista:penalty=(laplacian)'. Those of 'mocha', 'pmtl' and others have no factor w_kl, which with
+    metropolis weights is 1 / (1 + the larger degree of k and l).
+
     Differences from the papers: the regulariser's gradient is taken at the same point as that of the loss. The
     diffusion form takes it after the gradient step, and its limit is off by O(mu).
 

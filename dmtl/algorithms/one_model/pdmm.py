@@ -33,30 +33,40 @@ class State(NamedTuple):
 class PDMM(Algorithm[State], Capped):
     r"""Primal-dual method of multipliers: all ranks reach the minimiser of sum f_i by local solves.
 
-    Problem: min sum_i f_i(x_i) subject to A_ij x_i + A_ji x_j = 0 on every edge, A_ij = 1 if i < j, else -1.
-    Update: x_i = argmin f_i(x) + sum_j (z_ij . A_ij x + rho/2 |x|^2), which is a proximal map of f_i with weight
-    rho deg_i at -sum_j A_ij z_ij / (rho deg_i);  y_ij = z_ij + 2 rho A_ij x_i goes to j;
-    z_ij+ = (1 - theta) z_ij + theta y_ji.
-    Convergence: theta = 1/2 (Peaceman-Rachford averaged to Douglas-Rachford, which is ADMM on the edges) converges for
-    every convex f; theta = 1 is the original PDMM, faster, and proven to converge for strongly convex and smooth f.
-    A missing message leaves that edge's z as it was, and the limit stays exact: on time-varying graphs, and where
-    single messages are lost (measured to 1e-10 with a tenth lost; Heusdens and Zhang, 2024, on random updates). Without
-    a cap a single malicious message can move a model by any distance, and a repeated attack on a dual makes duals grow
-    without bound if the graph has a cycle.
+    Problem: min sum_i f_i(x_i) subject to A_ij x_i + A_ji x_j = 0 on every edge, where A_ij = 1 if i < j, else -1.
 
-    Differences from the papers: the optional cap, which keeps each edge's dual in a ball. The update of z equals
-    z_ij + 2 theta (u_ij - rho A_ij x_i - z_ij), u_ij = (y_ij + y_ji) / 2 the dual, which is the same at both ends; u_ij
-    is projected on the ball of radius cap a_ij, a the graph's edge weights (1 if none). This is Douglas-Rachford
-    splitting of sum_i f_i(x_i) + cap sum_{edges ij} a_ij |x_i - x_j|_2, so without attacks the limit is exactly that of
-    'network-lasso' with strength = cap: groups of ranks with one model each, and consensus if cap is large enough.
-    Without a message, rho A_ij x_i + z_ij, the force that this edge would have, is kept in the same ball.
-    With f_i mu-strongly convex, theta at most 1/2 and any messages or none from the neighbours, the model converges to
-    within r = sum_j cap a_ij / mu of the local baseline: a bound on the distance beyond r is multiplied by
-    1 - 2 theta c / (1 + c) in every round, c = mu / (rho deg_i). An infinite cap is the plain method, bit for bit.
+    Update: each rank i solves a local problem, sends y_ij to each neighbour j, and averages the answer y_ji into z_ij:
+        x_i = argmin_x f_i(x) + sum_j (z_ij . A_ij x + rho/2 |x|^2)
+        y_ij = z_ij + 2 rho A_ij x_i
+        z_ij+ = (1 - theta) z_ij + theta y_ji
+    The first step is the proximal map of f_i with the weight rho deg_i, at -sum_j A_ij z_ij / (rho deg_i). A rank
+    without neighbours takes proximal-point steps.
+
+    Convergence: theta = 1/2 is Douglas-Rachford splitting, or ADMM on the edges, and converges for every convex f.
+    The original PDMM has theta = 1, which is Peaceman-Rachford splitting. It is faster, and is proven to converge for
+    strongly convex and smooth f.
+
+    A missing message leaves z_ij as it was. So the limit stays exact on time-varying graphs, and where single messages
+    are lost (measured to 1e-10 with a tenth lost; Heusdens and Zhang, 2024, on random updates). A neighbour that has
+    never spoken, or not for most of the run, counts as absent, and the dual of its edge is 0.
+
+    Differences from the papers: the optional cap keeps the dual u_ij of each edge, which is the same at both ends, in a
+    ball. With a the graph's edge weights, which are 1 if it has none, the last step of the update becomes:
+        u_ij = (y_ij + y_ji) / 2
+        v_ij = u_ij min(1, cap a_ij / |u_ij|)
+        z_ij+ = z_ij + 2 theta (v_ij - rho A_ij x_i - z_ij)
+    This is Douglas-Rachford splitting of sum_i f_i(x_i) + cap sum_{edges ij} a_ij |x_i - x_j|_2. Without attacks the
+    limit is therefore that of 'network-lasso' with strength = cap: groups of ranks with one model each, and consensus
+    if the cap is large enough. If a message is missing, the force that its edge would have, rho A_ij x_i + z_ij, is
+    kept in the same ball. An infinite cap is the plain method, bit for bit.
+
+    Byzantine ranks: without a cap, one malicious message can move a model by any distance, and a repeated attack makes
+    the duals grow without bound if the graph has a cycle. With a cap, a mu-strongly convex f_i and theta at most 1/2,
+    the model converges to within r = sum_j cap a_ij / mu of the local baseline, whatever the neighbours send. Every
+    round multiplies a bound on the distance beyond r by 1 - 2 theta c / (1 + c), where c = mu / (rho deg_i).
+
     A screen multiplies the radius of an edge by its trust. It judges A_ij (y_ij - y_ji) / rho - x_i, the model towards
-    which that message moves the dual; at the limit between ranks that trust each other it is x_j.
-    A neighbour that has never spoken, or not for most of the run, is absent: the dual of its edge is 0.
-    A rank without neighbours takes proximal-point steps.
+    which the message moves the dual. At the limit between ranks that trust each other, that model is x_j.
 
     Message: y_ij, one per edge, f = 1.
     Zhang and Heusdens, "Distributed optimization using the primal-dual method of multipliers", IEEE TSIPN 4(1), 2018;
