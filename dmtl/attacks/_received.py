@@ -10,11 +10,12 @@ from numpy.typing import NDArray
 
 from dmtl.core._batched.functions import rows_of
 from dmtl.core._batched.ragged import Layout, apply_by_length, find_layout, make_array
-from dmtl.core._batched.values import RankSet, count_nodes
+from dmtl.core._batched.values import Batched, RankSet, count_nodes
 from dmtl.core.types import Attack, Block, Inbox, Mask, Mat, View
 
 __all__ = [
     "Rushing",
+    "compute_honest_moments",
     "count_colluders",
     "honest_messages",
     "honest_ranks",
@@ -68,6 +69,24 @@ def summarise_honest(summarise: Callable[[Block], Any], own: Mat, inbox: Inbox, 
     block[layout.starts] = rows_of(own, nodes)
     block[layout.tail_entries] = links.flatten(inbox.messages)[honest_links]
     return apply_by_length(summarise, layout.unflatten(block))
+
+
+def compute_honest_moments(own: Any, inbox: Inbox, is_honest: Any) -> Any:
+    """Return the mean and the standard deviation (f, d) of the message ``own`` and the honest ones.
+
+    All attackers of a batch do that together, which saves grouping them by their numbers of honest messages.
+    """
+    messages: Any = inbox.messages
+    if not (type(own) is type(messages) is type(is_honest) is Batched and own.size > 1 and own.dtype == np.float64):
+        return summarise_honest(lambda block: (block.mean(axis=0), block.std(axis=0)), own, inbox, is_honest)
+    # Vectors are added one after the other, so leaving some out gives the bits of a block without them.
+    block = np.concatenate((own.rows[:, None], messages.rows), axis=1)
+    is_counted = np.ones((*block.shape[:2], 1, 1), np.bool_)
+    is_counted[:, 1:, 0, 0] = is_honest.rows
+    counts = is_counted.sum(axis=1)
+    mean = np.where(is_counted, block, 0).sum(axis=1) / counts
+    squares = np.square(np.where(is_counted, block - mean[:, None], 0))
+    return Batched(mean), Batched(np.sqrt(squares.sum(axis=1) / counts))
 
 
 def honest_ranks(inbox: Inbox, view: View) -> tuple[int, ...]:

@@ -9,9 +9,9 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._received import Rushing, count_colluders, honest_rows, summarise_honest
+from dmtl.attacks._received import Rushing, compute_honest_moments, count_colluders, honest_rows
 from dmtl.core._batched.ragged import apply_by_length
-from dmtl.core._batched.values import Batched, each, on_any_node
+from dmtl.core._batched.values import each, on_any_node
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Task, View
 
@@ -45,24 +45,9 @@ class ALIE(Rushing):
         if not (on_any_node(is_honest.any()) and outbox.shape[0]):
             return outbox.copy(), ()
         own = apply_by_length(lambda messages: messages.mean(axis=0), outbox)
-        mean, deviation = _compute_moments(own, inbox, is_honest)
+        mean, deviation = compute_honest_moments(own, inbox, is_honest)
         z = each(z_max, is_honest.shape[0] + 1, count_colluders(view)) if self.z is None else self.z
         return np.where(is_honest.any(), mean - z * deviation, outbox).astype(outbox.dtype), ()
-
-
-def _compute_moments(own: Any, inbox: Inbox, is_honest: Any) -> Any:
-    """Return the mean and the standard deviation (f, d) of the message ``own`` and the honest ones."""
-    messages: Any = inbox.messages
-    if not (type(own) is type(messages) is type(is_honest) is Batched and own.size > 1 and own.dtype == np.float64):
-        return summarise_honest(lambda block: (block.mean(axis=0), block.std(axis=0)), own, inbox, is_honest)
-    # Vectors are added one after the other, so leaving some out gives the bits of a block without them.
-    block = np.concatenate((own.rows[:, None], messages.rows), axis=1)
-    is_counted = np.ones((*block.shape[:2], 1, 1), np.bool_)
-    is_counted[:, 1:, 0, 0] = is_honest.rows
-    counts = is_counted.sum(axis=1)
-    mean = np.where(is_counted, block, 0).sum(axis=1) / counts
-    squares = np.square(np.where(is_counted, block - mean[:, None], 0))
-    return Batched(mean), Batched(np.sqrt(squares.sum(axis=1) / counts))
 
 
 @cache
