@@ -1,4 +1,4 @@
-"""Which coupling suits which relation of the tasks? The tables of which_method.md.
+"""Which coupling suits which relation of the tasks?
 
     python benchmarks/accuracy/which_method.py [--draws 10] [--jobs 2]
 

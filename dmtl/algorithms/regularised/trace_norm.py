@@ -52,7 +52,7 @@ class TraceNorm(Screenable, Formed, Scaled):
     f_t(z) + rho/2 |z - w_t + y_t / rho|^2, a step of Douglas-Rachford splitting. Tasks without a Hessian or a proximal
     map take the paper's gradient step. Every fixed point is a minimiser, whatever the delays. The paper proves
     convergence for steps that shrink with the longest delay; these are full steps, and their convergence is measured
-    (``benchmarks/speed/asynchronous_penalties.md``). A rank that has ended or died stays in the tables with its last
+    (``benchmarks/speed/asynchronous_penalties.py``). A rank that has ended or died stays in the tables with its last
     record. So the default number of rounds grows with --slow and --link. Ranks that differ in speed by
     themselves need many --rounds, and can end together by --seconds.
     screened=true, which --screen auto chooses, replaces every form and withstands Byzantine ranks. Ranks relay signed
