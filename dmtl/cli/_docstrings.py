@@ -11,6 +11,7 @@ import dataclasses
 import inspect
 import re
 from collections.abc import Iterator
+from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 from textwrap import dedent, wrap
@@ -170,9 +171,15 @@ def _string(statement: ast.stmt | None) -> str:
     return ""
 
 
+@cache
+def _read_source(component: Any) -> str:
+    """Return the source of a component. To find a class, Python searches the syntax tree of its whole module."""
+    return inspect.getsource(component)
+
+
 def _source_of(component: Any) -> Definition | None:
     try:
-        tree = ast.parse(dedent(inspect.getsource(component)))
+        tree = ast.parse(dedent(_read_source(component)))
     except (OSError, TypeError):  # It is installed without its source.
         return None
     return _definition(tree, component.__name__)
