@@ -6,6 +6,7 @@ worse than alone on these data without any death is not held to more.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cache
 
 import numpy as np
@@ -39,7 +40,7 @@ FATES = {
 
 @pytest.fixture(scope="module")
 def planned(tmp_path_factory):
-    """From a method, the rows, a graph and settings to the plan and its undisturbed run."""
+    """From a method, the rows, a graph and settings to the plan, and a function that makes its undisturbed run."""
     folder, rng = tmp_path_factory.mktemp("deaths"), np.random.default_rng(3)
     for kind, rows in ROWS.items():
         x, laws = rng.normal(size=(RANKS, rows + TESTED, 5)), rng.normal(size=5) + 0.1 * rng.normal(size=(RANKS, 5))
@@ -47,10 +48,10 @@ def planned(tmp_path_factory):
         np.savez(folder / f"{kind}.npz", x=x.reshape(-1, 5), y=y.ravel(), task=np.repeat(range(RANKS), rows + TESTED))
 
     @cache
-    def made(method: str, rows: str, graph: str, **settings) -> tuple[Plan, Ended]:
+    def made(method: str, rows: str, graph: str, **settings) -> tuple[Plan, Callable[[], Ended]]:
         data = {"data": str(folder / f"{rows}.npz"), "test": TESTED / (TESTED + ROWS[rows])}
         run_plan = plan(load({**data, "algorithm": method, "topology": graph, **settings}))
-        return run_plan, with_deaths(run_plan)
+        return run_plan, cache(lambda: with_deaths(run_plan))
 
     return made
 
@@ -59,10 +60,10 @@ def check(planned, method: str, rows: str, fate: str, **settings) -> None:
     graph, deaths = FATES[fate]
     if method == "mixed-model":  # it ends by its schedule, and refuses a rule
         settings.pop("stop", None)
-    run_plan, calm = planned(method, rows, graph, **settings)
+    run_plan, run_undisturbed = planned(method, rows, graph, **settings)
     ended, recovery = with_deaths(run_plan, deaths), run_plan.algorithm.recovery
     assert method not in METHODS or recovery_of(method) in (recovery, None)  # what ``dmtl show`` says
-    references = [calm, planned("local", rows, "ring", rounds=200)[1]]
+    references = [planned("local", rows, "ring", rounds=200)[1]()]
     if ended.halted:  # the run says so, and the ranks have the models that they had reached
         change = max(death.back if death.rank in ended.alive else death.round for death in deaths)
         assert recovery is Recovery.STOPS or 2 * change >= run_plan.config.rounds
@@ -70,8 +71,10 @@ def check(planned, method: str, rows: str, fate: str, **settings) -> None:
     elif recovery is Recovery.REPEATS and not ended.terminated:  # the run says which share of its steps was left
         references.append(with_deaths(run_plan, until=int(ended.steps_left(run_plan) * run_plan.config.rounds)))
     ours, *others = (run.errors()[ended.alive].mean() for run in (ended, *references))
-    assert ours <= SLACK * max(others), np.round([ours, *others], 2)
-    if calm.terminated and not (ended.terminated or ended.halted):  # a sparser graph may need more than these rounds
+    if not ours <= SLACK * max(others):  # The undisturbed run takes as long again, so it is made only where it decides.
+        undisturbed = run_undisturbed().errors()[ended.alive].mean()
+        assert ours <= SLACK * undisturbed, np.round([ours, undisturbed, *others], 2)
+    if not (ended.terminated or ended.halted) and run_undisturbed().terminated:  # A sparser graph may need more rounds.
         assert with_deaths(planned(method, rows, graph, **settings | {"rounds": 0})[0], deaths).terminated
 
 
