@@ -50,6 +50,7 @@ test-all: test test-long test-slow
 durations: setup
 	rm -f build/durations.json
 	$(PYTEST) -m "not slow" --store-durations
+	$(BIN)/python -m tests.support.tiers
 
 test-mpis: setup
 	.ci/mpis $(MPIS)

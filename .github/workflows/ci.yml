@@ -25,6 +25,16 @@ jobs:
       PIP_EXTRA_INDEX_URL: https://download.pytorch.org/whl/cpu
     steps:
       - uses: actions/checkout@v4
+      - run: echo "WEEK=$(date +%G-%V)" >> "$GITHUB_ENV" # so that new releases of the dependencies are tested
+      - uses: actions/cache@v4
+        with:
+          path: .venv
+          key: venv-${{ github.job }}-${{ matrix.python }}-${{ env.WEEK }}-${{ hashFiles('pyproject.toml', '.ci/run') }}
+      - uses: actions/cache@v4
+        with:
+          path: .mypy_cache
+          key: mypy-${{ matrix.python }}-${{ github.sha }}
+          restore-keys: mypy-${{ matrix.python }}-
       - run: .ci/run
       - run: make docs
       - uses: actions/upload-artifact@v4
@@ -61,4 +71,9 @@ jobs:
       CI: "1"
     steps:
       - uses: actions/checkout@v4
+      - run: echo "WEEK=$(date +%G-%V)" >> "$GITHUB_ENV" # so that new releases of the dependencies are tested
+      - uses: actions/cache@v4
+        with:
+          path: .venv
+          key: venv-${{ github.job }}-${{ matrix.python }}-${{ env.WEEK }}-${{ hashFiles('pyproject.toml', '.ci/run') }}
       - run: make test

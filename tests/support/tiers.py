@@ -3,12 +3,17 @@
 'make test' leaves these tests out, and 'make test-long' runs them. A new test is not listed until 'make durations'
 has measured it, so 'make test' runs it. The quickest test of each file stays there too, and so does every test with the
 marker ``quick``.
+
+The list also has the processor seconds of its tests, so that the files with the longest ones can start first.
+``pytest --store-durations`` adds what it measures to build/durations.json, and ``python -m tests.support.tiers`` renews
+the list from that file.
 """
 
 from __future__ import annotations
 
 import json
 import os
+from collections import defaultdict
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -25,7 +30,7 @@ SLOW_TIMEOUT = 3600
 
 
 def pytest_addoption(parser):
-    parser.addoption("--store-durations", action="store_true", help="measure the tests, and renew tests/long.txt")
+    parser.addoption("--store-durations", action="store_true", help="add the tests' times to build/durations.json")
 
 
 def pytest_configure(config):
@@ -33,16 +38,32 @@ def pytest_configure(config):
         config.pluginmanager.register(Durations(config.rootpath))
 
 
-def read_long_tests(root: Path) -> set[str]:
+def read_long_tests(root: Path) -> dict[str, float]:
+    """Return the seconds of each listed test, or 0 if its line has none."""
     path = root / "tests" / "long.txt"
-    return set(path.read_text("utf-8").splitlines()) if path.exists() else set()
+    lines = path.read_text("utf-8").splitlines() if path.exists() else []
+    return {name: float(seconds or 0) for name, _, seconds in (line.partition("\t") for line in lines)}
 
 
-@pytest.hookimpl(tryfirst=True)
+def write_long_tests(root: Path, seconds: Mapping[str, float]) -> None:
+    lines = [f"{name}\t{seconds[name]:.1f}\n" for name in sorted(choose_long_tests(seconds))]
+    (root / "tests" / "long.txt").write_text("".join(lines), "utf-8")
+
+
+@pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config, items):
-    # The first worker thus runs the MPI jobs one after another, and the others use the time in which these wait.
-    items.sort(key=lambda item: not item.get_closest_marker("mpi"))
     long_tests = read_long_tests(config.rootpath)
+    add_markers(items, long_tests)
+    yield  # Other plug-ins select the tests by their markers.
+    longest = defaultdict(float)
+    for item in items:
+        longest[item.path] = max(longest[item.path], long_tests.get(item.nodeid, 0))
+    # The first worker runs the MPI jobs one after another, and the others use the time in which these wait. The tests
+    # of a file stay together, because they share fixtures and fits.
+    items.sort(key=lambda item: (not item.get_closest_marker("mpi"), -longest[item.path]))
+
+
+def add_markers(items, long_tests: Mapping[str, float]) -> None:
     for item in items:
         if item.nodeid in long_tests and not item.get_closest_marker("quick"):
             item.add_marker(pytest.mark.long)
@@ -80,10 +101,9 @@ def choose_long_tests(seconds: Mapping[str, float]) -> set[str]:
 
 
 class Durations:
-    """Adds the durations of this run to those in build/, and renews the list from all of them."""
+    """Adds the durations of this run to those in build/."""
 
     def __init__(self, root: Path) -> None:
-        self.root = root
         self.path = root / "build" / "durations.json"
         self.seconds = json.loads(self.path.read_text("utf-8")) if self.path.exists() else {}
 
@@ -94,5 +114,8 @@ class Durations:
     def pytest_sessionfinish(self):
         self.path.parent.mkdir(exist_ok=True)
         self.path.write_text(json.dumps(self.seconds), "utf-8")
-        lines = [f"{name}\n" for name in sorted(choose_long_tests(self.seconds))]
-        (self.root / "tests" / "long.txt").write_text("".join(lines), "utf-8")
+
+
+if __name__ == "__main__":
+    project = Path(__file__).parents[2]
+    write_long_tests(project, Durations(project).seconds)
