@@ -1,6 +1,5 @@
 """A table with gaps has the same effects and cross-validated error however it is run."""
 
-import json
 import signal
 import subprocess
 import sys
@@ -75,25 +74,24 @@ def test_a_fit_that_has_crashed_and_is_resumed(expected, rounds_left, monkeypatc
 
 
 @pytest.mark.mpi
-def test_mpirun_with_all_gathers_before_round_0_only_and_none_for_each_fold(expected, mpirun, loss):
-    done = mpirun(2, "-c", f"from {__name__} import list_collectives; list_collectives()")
-    assert done.returncode == 0, done.stderr
+def test_mpirun_with_all_gathers_before_round_0_only_and_none_for_each_fold(expected, shared_job, loss):
+    topics = shared_job(2, list_collectives)[0]
     check_same(dmtl.load("model").summary(), expected)
-    topics = json.loads(done.stdout)
     assert topics[-1] == "round 0"
     assert sum("seal of the summary" in topic for topic in topics) == 1
     assert sum("pooled model" in topic for topic in topics) <= (1 if loss == "least-squares" else 8)
 
 
 def list_collectives():
-    """Fit as one process of a job. The first prints the topics of its all-gathers, and where the rounds began."""
+    """Fit as one process of a job, and return the topics of its all-gathers, and where the rounds began."""
     topics = []
     advance = Runner.advance
     exchange = MpiCollective.exchange
-    Runner.advance = lambda *given: topics.append("round 0") or advance(*given)
-    MpiCollective.exchange = lambda *given: topics.append(given[1]) or exchange(*given)
-    if "0" in dmtl.fit("table.csv", "y", "site", folds=3, certify=1, out="model").tasks:
-        print(json.dumps(topics))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Runner, "advance", lambda *given: topics.append("round 0") or advance(*given))
+        patch.setattr(MpiCollective, "exchange", lambda *given: topics.append(given[1]) or exchange(*given))
+        dmtl.fit("table.csv", "y", "site", folds=3, certify=1, out="model")
+    return topics
 
 
 @pytest.mark.mpi

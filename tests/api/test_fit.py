@@ -248,13 +248,12 @@ def test_mistakes_get_advice_in_the_options_of_fit(arguments, advice):
 
 
 @pytest.mark.mpi
-def test_mpi_processes_that_read_only_their_own_sites_get_the_summary_of_one_process(mpirun, tmp_path):
+def test_mpi_processes_that_read_only_their_own_sites_get_the_summary_of_one_process(shared_job, tmp_path):
     (tmp_path / "sites").mkdir()
     for site, rows in draw_sites(16, 12).groupby("site"):
         rows.drop(columns="site").to_csv(tmp_path / "sites" / f"{site}.csv", index=False)
     arguments = ("fit", str(tmp_path / "sites"), "--target", "dose", "--folds", "2", "--out", str(tmp_path / "model"))
-    done = mpirun(2, "-m", "dmtl", *arguments)
-    assert done.returncode == 0, done.stderr
+    done = shared_job(2, *arguments)
     assert done.stdout.count("Population effects") == 1
     summary = dmtl.load(tmp_path / "model").summary()
     expected = dmtl.fit(tmp_path / "sites", "dose", folds=2).summary()

@@ -22,11 +22,14 @@ SUMMARY_BYTES = 8 * (6 * 9 // 2 + 2)
 POINT_TO_POINT = {"Isend", "Issend", "Irecv", "Iprobe", "Improbe"}
 
 
-def fit_and_write_calls():
-    """Fit as one process of a job, and write down every call on its communicators."""
+def fit_and_list_calls():
+    """Fit as one process of a job, and return every call on its communicators."""
     calls = []
     duplicate = backend.duplicate
     advance = Runner.advance
+
+    def duplicate_with_trace(comm):
+        return TracedComm(duplicate(comm), lambda _, name: calls.append(name))
 
     def advance_with_marks(runner, until):
         calls.append("round 0")
@@ -34,26 +37,25 @@ def fit_and_write_calls():
         calls.append("end of learning")
         assert runner.plan.algorithm.session.shares_folds
 
-    backend.duplicate = lambda comm: TracedComm(duplicate(comm), lambda _, name: calls.append(name))
-    Runner.advance = advance_with_marks
-    model = dmtl.fit("table.csv", "y", "site", out="many", trace=True)
-    Path(f"calls-{min(model.tasks)}.json").write_text(json.dumps(calls))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(backend, "duplicate", duplicate_with_trace)
+        patch.setattr(Runner, "advance", advance_with_marks)
+        dmtl.fit("table.csv", "y", "site", out="many", trace=True)
+    return calls
 
 
 def measure_folder(name):
     return sum(path.stat().st_size for path in Path(name).iterdir() if "trace" not in path.name)
 
 
-def test_a_default_fit_gathers_little_sends_little_and_stores_little(mpirun, tmp_path, monkeypatch):
+def test_a_default_fit_gathers_little_sends_little_and_stores_little(shared_job, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     rng = np.random.default_rng(0)
     x = rng.normal(size=(20 * TASKS, 5))
     table = np.column_stack((np.arange(len(x)) % TASKS, x, x.sum(axis=1) + rng.normal(size=len(x))))
     np.savetxt("table.csv", table, "%g", ",", header="site,a,b,c,d,e,y", comments="")
-    done = mpirun(PROCESSES, "-c", f"from {__name__} import fit_and_write_calls; fit_and_write_calls()")
-    assert done.returncode == 0, done.stderr
+    logs = shared_job(PROCESSES, fit_and_list_calls)
 
-    logs = [json.loads(path.read_text()) for path in tmp_path.glob("calls-*.json")]
     traces = [path.read_text().splitlines() for path in tmp_path.glob("many/*trace.jsonl")]
     assert len(logs) == len(traces) == PROCESSES
     for calls in logs:

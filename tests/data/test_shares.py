@@ -15,6 +15,7 @@ from dmtl.data.collective import OwnRanks, Recalled
 from dmtl.data.file import File
 from dmtl.data.tables import _byte_ranges, _parquet, _shares, own
 from tests.data.test_dialects import SETTINGS, SITES, Threads, rows_of, written
+from tests.support import commands
 from tests.support.sites import draw_sites
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
@@ -198,13 +199,17 @@ def test_a_rank_that_returns_reads_its_rows_alone(table, tmp_path):
     assert rows_of(source.load_ranks(OwnRanks(Recalled(ranks.answers(), 3)), list), "s3") == rows_of(pool, "s3")
 
 
+def run_without_reading_whole_files(*arguments):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delattr(own, "read")
+        return commands.dmtl(*arguments)
+
+
 @pytest.mark.mpi
 @pytest.mark.filterwarnings("ignore::UserWarning")
-def test_mpi_processes_fit_as_one_does(tmp_path, mpirun):
+def test_mpi_processes_fit_as_one_does(tmp_path, shared_job):
     path = tmp_path / "rows.csv"
     draw_sites(8, 2500).sample(frac=1, random_state=0).to_csv(path, index=False)
-    program = "from dmtl.data.tables import own; del own.read; from dmtl.__main__ import main; main()"
     fit = ("fit", str(path), "--target", "dose", "--task", "site", "--folds", "0")
-    done = mpirun(3, "-c", program, *fit, "--out", str(tmp_path / "model"))
-    assert done.returncode == 0, done.stderr
+    shared_job(3, run_without_reading_whole_files, *fit, "--out", str(tmp_path / "model"))
     assert dmtl.load(tmp_path / "model").summary() == dmtl.fit(path, "dose", "site", folds=0).summary()

@@ -128,16 +128,18 @@ def test_after_a_death_the_others_finish_and_name_the_ranks_of_the_process(mpiru
     assert [one.rank for one in defence.ranks if one.reason == "it died"] == [9, 10, 11]
 
 
-def test_a_process_for_each_task_costs_no_summary(mpirun, tmp_path):
+def run_with_a_small_budget(*arguments):
     """With this budget, ranks with stores of their own would keep two summaries of three."""
-    code = (
-        "from dmtl.algorithms._relay import selection; selection.SUMMARY_BYTES = 1024; selection.FEWEST_KEPT = 1;"
-        "from dmtl.experiment._auto import mixed_setup; mixed_setup.FEW_RANKS = 2;"
-        "from dmtl.__main__ import main; main()"
-    )
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dmtl.algorithms._relay.selection.SUMMARY_BYTES", 1024)
+        patch.setattr("dmtl.algorithms._relay.selection.FEWEST_KEPT", 1)
+        patch.setattr("dmtl.experiment._auto.mixed_setup.FEW_RANKS", 2)
+        return dmtl(*arguments)
+
+
+def test_a_process_for_each_task_costs_no_summary(shared_job, tmp_path):
     options = ["run", *SMALL, "--ranks", "3", "--algorithm", "auto", "--out"]
-    done = mpirun(3, "-c", code, *options, str(tmp_path / "job"))
-    assert done.returncode == 0, done.stderr
+    shared_job(3, run_with_a_small_budget, *options, str(tmp_path / "job"))
     assert dmtl(*options, str(tmp_path / "one")).code == 0
     for rank in range(3):
         assert final(tmp_path / "job", rank)["model.x"].tolist() == final(tmp_path / "one", rank)["model.x"].tolist()

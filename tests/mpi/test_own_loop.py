@@ -11,6 +11,7 @@ import pytest
 
 import dmtl
 from dmtl.results.files import list_ranks, read_events
+from dmtl.runtime.mpi.world import launcher
 from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.mpi
@@ -154,8 +155,15 @@ def test_a_mistake_on_one_rank_is_named_and_leaves_none_waiting(mpirun, ulfm, tm
         assert done.stdout.count("ends") == (4 if kind in ("more", "none") else kind == "never")
 
 
-def test_estimators_on_ranks_agree_on_categories_and_match_columns_by_name(mpirun):
-    pytest.importorskip("cloudpickle", reason="dmtl.launch needs cloudpickle")
+def fit_own_half(estimator, tables, y):
+    """Fit 20 rows of each table, and predict them. Rank 1 has its columns in reverse order."""
+    rank = launcher().rank
+    rows = slice(20 * rank, 20 * rank + 20)
+    own = [table.iloc[rows, :: -1 if rank else 1] for table in tables]
+    return [estimator.fit(table, y[rows]).predict(table).tolist() for table in own]
+
+
+def test_estimators_on_ranks_agree_on_categories_and_match_columns_by_name(shared_job):
     pytest.importorskip("sklearn", reason="estimators need the optional package scikit-learn")
     pandas = pytest.importorskip("pandas", reason="data frames need the optional package pandas")
     rng = np.random.default_rng(0)
@@ -164,17 +172,8 @@ def test_estimators_on_ranks_agree_on_categories_and_match_columns_by_name(mpiru
     y = frame["dose"] + (frame["ward"] == "outer") + rng.normal(size=40)
     estimator = dmtl.MultiTaskRegressor("laplacian", topology="complete", task="site")
     tables = [frame, frame.drop(columns="ward")]
-
-    def fit():
-        from dmtl.runtime.mpi.world import launcher
-
-        rank = launcher().rank
-        rows = slice(20 * rank, 20 * rank + 20)
-        own = [table.iloc[rows, :: -1 if rank else 1] for table in tables]
-        return [estimator.fit(table, y[rows]).predict(table).tolist() for table in own]
-
+    first, second = shared_job(2, fit_own_half, estimator, tables, y)
     expected = [estimator.fit(table, y).predict(table).tolist() for table in tables]
-    first, second = dmtl.launch(fit, 2)
     assert [first[index] + second[index] for index in range(2)] == expected
 
 
@@ -187,8 +186,6 @@ def test_an_estimator_learns_from_the_rows_that_each_rank_passes(mpirun):
     labels = np.where(y > 0, np.array([["c"], ["b"], ["c"]]), np.array([["a"], ["a"], ["c"]]))  # no rank has all
 
     def fit():
-        from dmtl.runtime.mpi.world import launcher
-
         rank = launcher().rank
         for _ in range(2):  # as often as one likes
             model = dmtl.MultiTaskRegressor("laplacian", topology="complete").fit(

@@ -99,26 +99,24 @@ def test_no_rank_opens_the_files_of_others_and_the_models_are_those_of_one_proce
 
 
 @pytest.mark.parametrize("suffix", ["csv", "parquet"])
-def test_a_table_of_all_tasks_gives_the_same_models_with_chosen_settings(mpirun, tmp_path, suffix):
+def test_a_table_of_all_tasks_gives_the_same_models_with_chosen_settings(shared_job, tmp_path, suffix):
     write_table(tmp_path / "all.csv")
     if suffix == "parquet":
         pandas, _ = pytest.importorskip("pandas"), pytest.importorskip("pyarrow")
         pandas.read_csv(tmp_path / "all.csv").to_parquet(tmp_path / "all.parquet")
     data = f"{tmp_path / 'all'}.{suffix},categories=onehot"
     command = ("run", "-q", "--data", data, "--algorithm", "laplacian", "--tune", "l2=0.01:0.1", "--out")
-    done = mpirun(3, "-m", "dmtl", *command, str(tmp_path / "out"))
-    assert done.returncode == 0, done.stderr
+    shared_job(3, *command, str(tmp_path / "out"))
     alone = dmtl(*command, str(tmp_path / "alone"))
     assert alone.code == 0, alone.stderr
     assert all(map(np.array_equal, models(tmp_path / "out"), models(tmp_path / "alone")))
 
 
-def test_ranks_beside_a_two_faced_one_choose_settings_and_end_as_in_one_process(mpirun, tmp_path):
+def test_ranks_beside_a_two_faced_one_choose_settings_and_end_as_in_one_process(shared_job, tmp_path):
     write_table(tmp_path / "all.csv")
     attack = ("--byzantine", "1,", "--attack", "two-faced", "--screen", "median", "--tune", "l2=0.01:0.1")
     command = ("run", "--data", f"{tmp_path / 'all.csv'},categories=onehot", "--algorithm", "laplacian", *attack)
-    done = mpirun(3, "-m", "dmtl", *command, "--out", str(tmp_path / "out"))
-    assert done.returncode == 0, done.stderr
+    done = shared_job(3, *command, "--out", str(tmp_path / "out"))
     assert "chosen by this rank" in done.stderr
     assert "goes on without" not in done.stderr
     alone = dmtl(*command, "--out", str(tmp_path / "alone"))
@@ -150,16 +148,20 @@ def test_a_rank_whose_file_does_not_fit_leaves_no_other_waiting(mpirun, tmp_path
     assert re.search(message, done.stderr), done.stderr
 
 
+def run_with_secret(secret, *arguments):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("DMTL_SITE_SECRET", secret)
+        return dmtl(*arguments)
+
+
 @pytest.mark.parametrize("secret", ["", "0123456789abcdef" * 2], ids=["no secret", "secret"])
-def test_ranks_have_the_noise_of_a_simulation_only_if_it_knows_their_secret(mpirun, secret, tmp_path, monkeypatch):
+def test_ranks_have_the_noise_of_a_simulation_only_if_it_knows_their_secret(shared_job, secret, tmp_path):
     """All ranks know the seed, so noise from it would not protect their rows."""
     method = "private-coordinate-descent:epsilon=0.5,step_size=0.1"
     run = ("run", "--data", "synthetic:rows=20,features=4", "--algorithm", method, "--rounds", "2")
-    monkeypatch.setenv("DMTL_SITE_SECRET", secret)
-    job = mpirun(2, "-m", "dmtl", *run, "--out", str(tmp_path / "job"))
-    assert job.returncode == 0, job.stderr
+    job = shared_job(2, run_with_secret, secret, *run, "--out", str(tmp_path / "job"))
     assert "not private" not in job.stderr
-    assert dmtl(*run, "--ranks", "2", "--out", str(tmp_path / "simulated")).code == 0
+    assert run_with_secret(secret, *run, "--ranks", "2", "--out", str(tmp_path / "simulated")).code == 0
     for rank in range(2):
         real, simulated = (final(tmp_path / name, rank)["model.x"] for name in ("job", "simulated"))
         assert (real == simulated).tolist() == [bool(secret)] * len(real)

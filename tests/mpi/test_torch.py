@@ -18,14 +18,13 @@ def dropping(features, classes):
 """
 
 
-def test_models_on_mpi_are_bitwise_those_of_the_simulator(mpirun, tmp_path):
+def test_models_on_mpi_are_bitwise_those_of_the_simulator(shared_job, tmp_path):
     from dmtl.cli.main import cli
 
     (tmp_path / "nets.py").write_text(NETS)
     run = ("run", "--data", "digits", "--algorithm", "diffusion:step_size=0.1", "--topology", "path", "--rounds", "6")
     task = ("--task", f"torch:{tmp_path}/nets.py:dropping,batch=16", "--private", "2", "--dtype", "float32", "--quiet")
-    done = mpirun(2, "-m", "dmtl", *run, *task, "--out", str(tmp_path / "mpi"))
-    assert done.returncode == 0, done.stderr
+    shared_job(2, *run, *task, "--out", str(tmp_path / "mpi"))
     assert not cli.main([*run, *task, "--ranks", "2", "--out", str(tmp_path / "one")], standalone_mode=False)
     for rank in range(2):
         ours, theirs = (final(tmp_path / name, rank) for name in ("mpi", "one"))

@@ -50,8 +50,14 @@ def test_a_fit_of_format_4_keeps_the_figures_of_all_rows(folder):
     assert margin == pytest.approx(scores[int(np.ceil(0.9 * (len(scores) + 1))) - 1])
 
 
+def run_without_reading_models(*arguments):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delattr("dmtl.cli._fit.Trained")
+        return commands.dmtl(*arguments)
+
+
 @pytest.mark.mpi
-def test_processes_print_the_summary_of_one_without_reading_models(tmp_path, mpirun):
+def test_processes_print_the_summary_of_one_without_reading_models(tmp_path, shared_job):
     table = draw_sites(10, 30)
     table.loc[table.site == "s9", "dose"] *= 100
     table.loc[::17, "age"] = None
@@ -62,6 +68,4 @@ def test_processes_print_the_summary_of_one_without_reading_models(tmp_path, mpi
     assert "do not fit: 1 of 10" in alone.stdout
     stale = (folder / "fit-0000.json").read_text().replace('"folds":5', '"folds":3')
     (folder / "fit-0099.json").write_text(stale)
-    program = "from dmtl.cli import _fit; del _fit.Trained; from dmtl.__main__ import main; main()"
-    together = mpirun(2, "-c", program, *fit)
-    assert (together.returncode, together.stdout) == (0, alone.stdout), together.stderr
+    assert shared_job(2, run_without_reading_models, *fit).stdout == alone.stdout

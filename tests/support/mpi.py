@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from tests.support.commands import Done, dmtl
 from tests.support.shared_job import SharedJob
 from tests.support.waiting import TIMEOUT, Gate
 
@@ -75,14 +76,24 @@ def ulfm(mpirun) -> tuple[str, ...]:
 
 @pytest.fixture(scope="session")
 def shared_job(mpirun, tmp_path_factory):
-    """``shared_job(n, *arguments)`` runs ``dmtl arguments`` in the common job of n processes. It must succeed."""
+    """``shared_job(n, *arguments)`` runs ``dmtl arguments`` in the common job of n processes. It must succeed.
+
+    ``shared_job(n, function, *arguments)`` calls a function of a module there, and returns the result of each process.
+    If these are results of ``dmtl``, they must succeed too, and are joined into one.
+    """
     jobs = {}
 
-    def run(processes: int, *arguments: str):
+    def run(processes: int, *arguments):
         if processes not in jobs:
             jobs[processes] = SharedJob(mpirun, processes, tmp_path_factory.mktemp("job"))
+        if not callable(arguments[0]):
+            arguments = (dmtl, *arguments)
         try:
-            done = jobs[processes].run(*arguments)
+            results = jobs[processes].call(*arguments)
+            if not isinstance(results[0], Done):
+                return results
+            codes, outputs, errors = zip(*results, strict=True)
+            done = Done(max(codes), "".join(outputs), "".join(errors))
             assert done.code == 0, done.stderr
         except BaseException:
             jobs.pop(processes).close()  # The next test gets new processes.

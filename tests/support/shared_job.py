@@ -1,39 +1,42 @@
-"""An MPI job that runs the commands of many tests, because starting its processes costs more than most commands do.
+"""An MPI job that runs the functions of many tests, because starting its processes costs more than most functions do.
 
-It suits commands that succeed. A test of how a job starts, fails or ends needs a job of its own, from ``mpirun``.
+It suits functions that succeed, and that undo what they patch. A test of how a job starts, fails or ends needs a job of
+its own, from ``mpirun``.
 """
 
 from __future__ import annotations
 
-import json
 import os
+import pickle
 import sys
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 from unittest.mock import patch
 
-from tests.support.commands import Done, dmtl
 from tests.support.waiting import TIMEOUT, wait_until
 
 
 class SharedJob:
-    """Processes that each wait at a named pipe for the next command, and end when it is closed."""
+    """Processes that each wait at a named pipe for the next function, and end when it is closed."""
 
     def __init__(self, mpirun, processes: int, folder: Path) -> None:
-        self._answers = [folder / f"{rank}.json" for rank in range(processes)]
+        self._request = folder / "request"
+        self._answers = [folder / f"{rank}.answer" for rank in range(processes)]
         self._pipes = []
         for rank in range(processes):
             os.mkfifo(folder / str(rank))
             self._pipes.append(os.open(folder / str(rank), os.O_RDWR))
         self._process = mpirun(processes, "-m", __name__, str(folder), wait=False)
 
-    def run(self, *arguments: str) -> Done:
-        """Run ``dmtl`` in all processes, and return the highest exit code and their joined output."""
+    def call(self, function: Callable[..., Any], *arguments: Any) -> list[Any]:
+        """Call a function of a module in all processes, in the current folder, and return the result of each."""
+        self._request.write_bytes(pickle.dumps((os.getcwd(), function, arguments)))
         for answer, pipe in zip(self._answers, self._pipes, strict=True):
             answer.unlink(missing_ok=True)
-            os.write(pipe, f"{json.dumps([os.getcwd(), *arguments])}\n".encode())
+            os.write(pipe, b"\n")
         wait_until(lambda: all(answer.exists() for answer in self._answers), self._process)
-        codes, outputs, errors = zip(*(json.loads(answer.read_text()) for answer in self._answers), strict=True)
-        return Done(max(codes), "".join(outputs), "".join(errors))
+        return [pickle.loads(answer.read_bytes()) for answer in self._answers]
 
     def close(self) -> None:
         for pipe in self._pipes:
@@ -48,15 +51,15 @@ def serve(folder: Path) -> None:
 
     rank = world().rank
     with (
-        (folder / str(rank)).open() as commands,
+        (folder / str(rank)).open() as pipe,
         patch("dmtl.runtime.mpi.shutdown.finalize", lambda *_: watchdog.disarm()),
     ):
-        for command in commands:
-            directory, *arguments = json.loads(command)
+        for _ in pipe:
+            directory, function, arguments = pickle.loads((folder / "request").read_bytes())
             os.chdir(directory)
             answer = folder / f"{rank}.part"
-            answer.write_text(json.dumps(dmtl(*arguments)))
-            answer.rename(answer.with_suffix(".json"))
+            answer.write_bytes(pickle.dumps(function(*arguments)))
+            answer.rename(answer.with_suffix(".answer"))
 
 
 if __name__ == "__main__":
