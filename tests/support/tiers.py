@@ -6,7 +6,7 @@ marker ``quick``.
 
 The list also has the processor seconds of its tests, so that the files with the longest ones can start first.
 ``pytest --store-durations`` adds what it measures to build/durations.json, and ``python -m tests.support.tiers`` renews
-the list from that file.
+the list from that file, which must then cover all tests that are not slow.
 """
 
 from __future__ import annotations
@@ -118,4 +118,4 @@ class Durations:
 
 if __name__ == "__main__":
     project = Path(__file__).parents[2]
-    write_long_tests(project, Durations(project).seconds)
+    write_long_tests(project, json.loads(Durations(project).path.read_text("utf-8")))
