@@ -86,9 +86,14 @@ class Geometry:
         """Estimate the mean squared change of a new row's scores by a ``move`` (d,) of the model."""
         return float(self.measure_slopes(self.get_slopes(move)) + np.square(self.compute_levels(move)).sum())
 
+    def whiten(self, slopes: Block) -> Mat:
+        """Return vectors (k, p c) whose inner products are the covariances of the scores of ``slopes`` (k, p, c)."""
+        whitened: Block = np.sqrt(self.new_variances) * (self._to_axes @ slopes)
+        return whitened.reshape(len(slopes), -1)
+
     def compute_cosines(self, slopes: Block) -> Mat:
         """Return the correlations (k, k) of the scores that ``slopes`` (k, p, c) give new rows; 0 for zero slopes."""
-        scores = (np.sqrt(self.new_variances) * (self._to_axes @ slopes)).reshape(len(slopes), -1)
+        scores = self.whiten(slopes)
         lengths = np.linalg.norm(scores, axis=1, keepdims=True)
         directions = scores / np.where(lengths > 0, lengths, 1)
         cosines: Mat = directions @ directions.T

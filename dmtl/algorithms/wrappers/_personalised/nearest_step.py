@@ -12,17 +12,24 @@ An honest neighbour's first model has not seen this rank's rows, so these rows c
 4. Each centre is the mean of a prior whose width the rows choose. The posterior means and the best local model are
    averaged by their evidence, and the level is weighed against that of the neighbours.
 5. The move from the local model is cut at less than the estimated error of that model.
+6. Attackers who know the rows can pose as a group, and the rows cannot tell it from a true one. So the rank repeats
+   points 2 to 5 without the fifth of its neighbours that lie farthest in the direction of its move. It risks only half
+   of the gain of that cautious model on the way to the bolder one.
 
-An attacker who knows the rows can pass the first check and forge evidence. So the guarantee rests on the last point
-alone, and holds for all messages and any number of attackers.
+More than a fifth of a rank's neighbours may attack. So the guarantee rests on point 5 alone, and holds for all messages
+and any number of attackers.
 """
 
 from __future__ import annotations
+
+from math import ceil
+from typing import NamedTuple
 
 import numpy as np
 
 from dmtl._mixed.evidence import normalise
 from dmtl.algorithms._auto.alone import LocalFit
+from dmtl.algorithms._relay.limit import limit_move
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows, examine_own_rows
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Posterior
 from dmtl.core.likelihood import Likelihood
@@ -32,42 +39,81 @@ __all__ = ["personalise_by_groups"]
 
 _ECHO_MARGIN = 0.2
 """An echo has a loss within this share of the way from the local model's training loss to its loss on new rows."""
-_SIMILAR = 0.6
-"""The cosine from which two first models belong to a group with full weight."""
 _FACTORS = np.array([1.0, 1.4])
 """A task's slopes may be a multiple of a centre, because its neighbours have shrunk their models."""
-_DEVIATION = 0.1
-"""A related task typically deviates from a centre by this share of the variances of noise and centre together."""
+_DEVIATION = 0.3
+"""A related task's median deviation from a centre has this share of the variances of noise and centre together."""
+_SUSPECTED = 0.2
+"""The share of the neighbours, rounded up, that the cautious model leaves out."""
+_RISKED = 0.5
+"""The share of the cautious model's gain that the rank risks on these neighbours."""
 _CLIPPING_STEPS = 3
 
 
+class _Neighbours(NamedTuple):
+    """What a rank has heard, with slopes that are no longer than its targets allow."""
+
+    first_slopes: Block
+    """(k, p, c)"""
+    last_slopes: Block
+    """(k, p, c)"""
+    plausibilities: Vec
+    """(k,) The factors by which the first slopes were shortened."""
+    last_models: Mat
+    """(k, d) Their median level is that of the neighbours."""
+
+
 @np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
-def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat, ranks: int) -> Vec:
-    """Return the rank's model (d,), from the finite first and last models (k, d) of its neighbours among ``ranks``."""
+def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat) -> Vec:
+    """Return the rank's model (d,), from the finite first and last models (k, d) of its neighbours."""
     own = examine_own_rows(task, local, len(last_models))
     if own is None:
         return local.model
     geometry = own.geometry
     last_models = own.centre_classes(last_models)
     first_slopes = geometry.get_slopes(own.centre_classes(first_models))
-    is_kept = ~_find_echoes(own, first_slopes)
-    if not is_kept.any():
-        return local.model
+    is_echo = _find_echoes(own, first_slopes)
+    first_slopes, plausibilities = geometry.shorten(first_slopes, own.target_variance)
+    last_slopes, _ = geometry.shorten(geometry.get_slopes(last_models), own.target_variance)
+    neighbours = _Neighbours(first_slopes, last_slopes, plausibilities, last_models)
 
-    first_slopes, first_factors = geometry.shorten(first_slopes[is_kept], own.longest)
-    last_slopes, _ = geometry.shorten(geometry.get_slopes(last_models[is_kept]), own.longest)
-    equal_weights = first_factors / first_factors.sum()  # An implausibly long model counts less.
+    bold = _learn_from(own, neighbours, ~is_echo)
+    is_suspect = _find_suspects(own, neighbours, bold, is_echo)
+    if np.array_equal(is_suspect, is_echo):
+        return bold
+    cautious = _learn_from(own, neighbours, ~is_suspect)
+    return limit_move(cautious, bold, _RISKED * geometry.measure(cautious - local.model), geometry.measure)
+
+
+def _learn_from(own: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
+    """Return the model (d,) that follows from the slopes of some neighbours."""
+    if not is_used.any():
+        return own.local.model
+    first_slopes = neighbours.first_slopes[is_used]
+    last_slopes = neighbours.last_slopes[is_used]
+    equal_weights = neighbours.plausibilities[is_used] / neighbours.plausibilities[is_used].sum()
     group_weights, selection_cost = _weigh_groups(own, first_slopes, equal_weights)
     last_centres = [_average_with_clipping(own, last_slopes, weights) for weights in (group_weights, equal_weights)]
     first_centre = _average_with_clipping(own, first_slopes, group_weights)
-    leverage = own.estimate_leverage(len(last_models), ranks)
-    centres = [first_centre, *(one - own.estimate_echo(one, leverage) for one in last_centres)]
+    centres = [first_centre, *(one - own.estimate_echo(one) for one in last_centres)]
     related = _fit_related(own, np.array(centres), np.exp([-selection_cost, -selection_cost, 0]) / len(centres))
-    if not task.has_noise:
+    if not own.task.has_noise:
         related = _sharpen(own, related)
     # Averaging k models that are as good as the local one would remove the share k / (k + 1) of its error.
-    neighbours = len(first_slopes)
-    return own.conclude(related, unrelated=0.5, models=last_models, stake=neighbours / (neighbours + 1))
+    used = len(first_slopes)
+    return own.conclude(related, unrelated=0.5, models=neighbours.last_models, stake=used / (used + 1))
+
+
+def _find_suspects(own: OwnRows, neighbours: _Neighbours, model: Vec, is_echo: Mask) -> Mask:
+    """Mark the echoes, and fill the suspected share with the neighbours that pull hardest towards ``model``."""
+    geometry = own.geometry
+    (direction,) = geometry.whiten(geometry.get_slopes(model - own.local.model)[None])
+    first_pulls = geometry.whiten(neighbours.first_slopes) @ direction
+    last_pulls = geometry.whiten(neighbours.last_slopes) @ direction
+    pulls = np.where(is_echo, np.inf, np.maximum(first_pulls, last_pulls))
+    is_suspect = is_echo.copy()
+    is_suspect[(-pulls).argsort(kind="stable")[: ceil(_SUSPECTED * len(pulls))]] = True
+    return is_suspect
 
 
 def _find_echoes(own: OwnRows, slopes: Block) -> Mask:
@@ -84,7 +130,7 @@ def _find_echoes(own: OwnRows, slopes: Block) -> Mask:
 
 def _weigh_groups(own: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
     """Return the weights (k,) of the neighbours' ``slopes`` (k, p, c), and the log evidence that this choice costs."""
-    memberships = np.clip(own.geometry.compute_cosines(slopes) / _SIMILAR, 0, 1) ** 2
+    memberships = np.maximum(own.geometry.compute_cosines(slopes), 0) ** 2
     np.fill_diagonal(memberships, 1)
     memberships *= prior
     memberships /= memberships.sum(axis=1, keepdims=True)
@@ -129,6 +175,6 @@ def _sharpen(own: OwnRows, related: Posterior) -> Posterior:
 def _weigh_deviations(own: OwnRows, means: Block) -> Mat:
     """Return the prior probabilities (a, r) of the ``RATIOS`` by which a task deviates from each of the ``means``."""
     signal_ratios = np.fmin(own.geometry.measure_slopes(means) / own.alone.noise_var, RATIOS[-1])
-    weights = RATIOS / (_DEVIATION * (1 + signal_ratios[:, None]) + RATIOS) ** 1.5
+    weights = RATIOS / (_DEVIATION * (1 + signal_ratios[:, None]) + RATIOS) ** 2
     probabilities: Mat = weights / weights.sum(axis=1, keepdims=True)
     return probabilities

@@ -19,12 +19,7 @@ from dmtl.core.types import Mat, Vec
 __all__ = ["OwnRows", "examine_own_rows"]
 
 _ECHO = 0.25
-_ECHO_GROWTH = 6.0
-"""The step against the echo, in fits to the residuals, and how it grows with the squared leverage of the rows."""
-_LONGEST = 2.0
-"""The largest variance of a neighbour's scores, in variances of the rank's targets."""
-_SPARSE_GAIN = 0.7
-"""About what a ridge gains in log evidence by choosing its strength, which ``LocalFit.log_gain`` has subtracted."""
+"""The step against the echo, in fits to the residuals."""
 
 
 class OwnRows:
@@ -41,9 +36,8 @@ class OwnRows:
         self.alone = self.around_local.average(no_slopes, ridge_prior[None] / ridge_prior.sum())
         self.error = self._estimate_error()
         """The squared error of the local model on a new row, on the scale of the scores."""
-        target_variance = float(self.geometry.measure_slopes(self.geometry.get_slopes(local.model))) + self.error
-        self.longest = _LONGEST * target_variance
-        """The variance of scores to which a neighbour's slopes are shortened."""
+        self.target_variance = float(self.geometry.measure_slopes(self.geometry.get_slopes(local.model))) + self.error
+        """The variance of the targets on that scale, which the scores of a related model hardly exceed."""
 
     @property
     def _lacks_residuals(self) -> bool:
@@ -71,32 +65,28 @@ class OwnRows:
         """Return the model (d,) with these ``slopes`` (p, c) and the level of the local model."""
         return self.geometry.join(slopes, self.geometry.compute_levels(self.local.model))
 
-    def estimate_leverage(self, neighbours: int, ranks: int) -> float:
-        """Return the share of its own prediction that a row decides in a fit to the ranks within two hops."""
-        return self.geometry.shape[0] / (self.task.training_rows * min(ranks, 1 + neighbours**2))
-
-    def estimate_echo(self, centre: Mat, leverage: float) -> Mat:
+    def estimate_echo(self, centre: Mat, further_step: float = 0.0) -> Mat:
         """Return the part (p, c) of the neighbours' slopes that stems from the rank's own rows."""
         model = self.add_level(centre)
         if cast(Observations, self.task._observations(keeps_sparse=True)).family in ("bernoulli", "categorical"):
             # A local model of classes may separate its rows, and then has no curvature by which to scale a step.
             return _ECHO * self._around_zero.fit_residuals(model)
-        return (_ECHO + _ECHO_GROWTH * min(leverage, 1.0) ** 2) * self.around_local.fit_residuals(model)
+        return (_ECHO + further_step) * self.around_local.fit_residuals(model)
 
     @cached_property
     def _around_zero(self) -> Quadratic:
         return Quadratic(self.task, self.geometry, np.zeros(self.task.dim))
 
-    def conclude(self, related: Posterior, unrelated: float, models: Mat, stake: float) -> Vec:
+    def conclude(self, related: Posterior, unrelated: float, models: Mat, stake: float, sparse_gain: float = 0.0) -> Vec:
         """Average the local model and that of a ``related`` task by their evidence, and limit the move.
 
         ``unrelated`` is the prior probability of learning alone, and ``models`` (k, d) give the neighbours' level. The
-        squared move is at most the ``stake`` times ``error``.
+        squared move is at most the ``stake`` times ``error``. ``sparse_gain`` is added to ``LocalFit.log_gain``.
         """
         task = self.task
         geometry = self.geometry
         local_model = self.local.model
-        alone_evidence = self.alone.log_evidence + max(self.local.log_gain + _SPARSE_GAIN, 0.0)
+        alone_evidence = self.alone.log_evidence + max(self.local.log_gain + sparse_gain, 0.0)
         log_prior = np.log([[unrelated, 1 - unrelated]])
         (shares,), _ = normalise(log_prior + np.array([alone_evidence, related.log_evidence]))
         model = local_model + shares[1] * (related.model - local_model)
