@@ -39,7 +39,7 @@ OTHERS = (
     *("shared-subspace", "uncertainty-weighted"),
 )
 ATTACKS = ("push", "lure")
-DISGUISE = "benchmarks.robustness.personalised_attack:Disguise"
+DISGUISED_ATTACKS = ("hug", "benchmarks.robustness.personalised_attack:Disguise")
 EXPOSED_GRAPHS = ("six neighbours", "ring")
 ALONE = {"algorithm": "local:best=true"}
 Settings = dict[str, Any]
@@ -60,6 +60,11 @@ def measure(draws: Sequence[Settings], graph: str = "six neighbours", attack: st
     return np.array([sum(rank.get("test_loss") or rank["test_rmse"] ** 2 for rank in run) for run in runs])
 
 
+def measure_worst(draws: Sequence[Settings], attacks: Sequence[str], **settings: Any) -> list[float]:
+    """Return the total error under the worst of some attacks, on each of the ``EXPOSED_GRAPHS``."""
+    return [max(measure(draws, graph, one, **settings).sum() for one in attacks) for graph in EXPOSED_GRAPHS]
+
+
 def draw_set(name: str, given: Namespace, seeds: int) -> list[Settings]:
     """Return the settings that read each draw of a set."""
     return [write_tasks(name, given.data, seed, given.scratch / f"{name[:3]}{seed}.npz") for seed in range(seeds)]
@@ -74,15 +79,14 @@ def compare_methods(given: Namespace) -> str:
         cells = [[measure(draws, algorithm="auto").sum()]]
         for method in METHODS:
             settings = {"algorithm": method, "screen": "auto", "rounds": given.rounds}
-            worst = [max(measure(draws, graph, one, **settings).sum() for one in ATTACKS) for graph in EXPOSED_GRAPHS]
-            cells.append([measure(draws, **settings).sum(), *worst])
+            cells.append([measure(draws, **settings).sum(), *measure_worst(draws, ATTACKS, **settings)])
         settings = {"algorithm": METHODS[0], "screen": "auto", "rounds": given.rounds}
         for defence in (settings, settings | {"screen": "median", "personalise": True}):
-            cells.append([measure(draws, graph, DISGUISE, **defence).sum() for graph in EXPOSED_GRAPHS])
+            cells.append(measure_worst(draws, DISGUISED_ATTACKS, **defence))
         lines.append([name, *(" / ".join(f"{error / alone:.2f}" for error in cell) for cell in cells)])
         say(" | ".join(lines[-1]))
     return table(
-        ["set", *(f"`{method}`" for method in ("auto", *METHODS)), "disguised attack", "the same with `median`"], lines
+        ["set", *(f"`{method}`" for method in ("auto", *METHODS)), "disguised attacks", "the same with `median`"], lines
     )
 
 

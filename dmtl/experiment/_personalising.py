@@ -29,7 +29,7 @@ def choose_personalising(
     """Return whether to personalise. Raises CompatibilityError if the user asks for it where it cannot be done.
 
     ``tasks`` are those that the user has passed in, if any, and otherwise the rows have so many ``features``. It
-    ``is_advisable`` if dmtl chooses the screen and the ranks have different tasks.
+    ``is_advisable`` if dmtl chooses the screen and prefers the last step for these tasks.
     """
     is_chosen = config.personalise is None and is_advisable and true_format(config) >= FIRST_FORMAT_WITH_PERSONALISING
     if not (config.personalise or is_chosen):

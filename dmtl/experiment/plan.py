@@ -31,6 +31,7 @@ from dmtl.experiment._defence.auto_screen import (
     has_fixed_length,
     have_different_tasks,
     is_auto,
+    prefers_personalising,
 )
 from dmtl.experiment._defence.choice import choose_defence
 from dmtl.experiment._evaluations import space_evaluations
@@ -242,7 +243,8 @@ def _run_stages(
     feature_map = features.drawn(data.pool.x.shape[1], config.seed) if features and not has_dictionary else None
     width = feature_map(np.zeros((1, data.pool.x.shape[1]))).shape[1] if feature_map else data.pool.x.shape[1]
     tasks_differ = have_different_tasks(staged_config, several_tasks)
-    personalises = choose_personalising(staged_config, method, tasks, width, tasks_differ and is_auto(config))
+    is_advisable = prefers_personalising(staged_config, tasks_differ)
+    personalises = choose_personalising(staged_config, method, tasks, width, is_advisable)
     explanations += [PERSONALISING_NOTE] if personalises and not config.personalise else []
     # Off is stored as the default, so that such a run has the digest that it had before there was this setting.
     staged_config = msgspec.structs.replace(staged_config, personalise=personalises or None)

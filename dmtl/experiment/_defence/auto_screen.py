@@ -40,11 +40,13 @@ __all__ = [
     "is_auto",
     "is_blind",
     "list_candidates",
+    "prefers_personalising",
 ]
 
 _JUDGING = "gate-cap-anchor"
 _BUDGETED = ("cs-plus", "gts", "trimmed-mean")
 _EQUAL_PARTITIONS = ("iid", "quantity-skew")
+_LOSSES_OF_NUMBERS = ("least-squares", "poisson", "negative-binomial")
 _ASSUMED_SHARE = 0.2
 """The share of a rank's neighbours that a budget is set to withstand."""
 
@@ -88,6 +90,17 @@ def have_different_tasks(config: Config, has_natural_tasks: bool) -> bool:
     return config.test_set != "common" and _differ_in_rows(config, has_natural_tasks)
 
 
+def prefers_personalising(config: Config, tasks_differ: bool) -> bool:
+    """Return whether ``auto`` personalises, if the run allows it.
+
+    Equal tasks of numbers do so too: gradient steps from zero stall on correlated features, and local fits do not.
+    """
+    if tasks_differ or not is_blind(config):
+        return tasks_differ and is_auto(config)
+    is_one_task = (config.partition or {}).get("name") in _EQUAL_PARTITIONS and config.shift is None
+    return is_one_task and (config.task or {}).get("name") in _LOSSES_OF_NUMBERS
+
+
 def _differ_in_rows(config: Config, has_natural_tasks: bool = True) -> bool:
     partition = (config.partition or {}).get("name")
     is_skewed = has_natural_tasks if partition == "natural" else partition not in _EQUAL_PARTITIONS
@@ -118,8 +131,7 @@ def list_candidates(
         return [{"name": "average"}]
 
     if is_blind(config) and config.personalise:
-        # A method that holds rows out leaves its start at once, so its first messages could hide an echo.
-        return [{"name": "median" if method.holds_out else "anchored-median"}]
+        return [{"name": "anchored-median"}]
     if is_blind(config) and config.test_set == "common" and _differ_in_rows(config):
         return [{"name": "geometric-median"}]  # A median of each parameter loses the classes that few ranks have.
 

@@ -57,7 +57,7 @@ def test_no_messages_move_a_model_beyond_its_stake(kind, count):
         first = 0.5 * local.model + 0.1 * rng.normal(size=(count, task.dim))
         last = scale * rng.normal(size=first.shape)
         for messages in ((first, last), (last, first), (last, last)):
-            move = personalise_by_groups(task, local, *messages, 10) - local.model
+            move = personalise_by_groups(task, local, *messages) - local.model
             assert own.geometry.measure(move) <= own.error * count / (count + 1) * (1 + 1e-9)
 
 
@@ -65,8 +65,8 @@ def test_no_messages_move_a_model_beyond_its_stake(kind, count):
 def test_a_neighbour_that_echoes_the_local_model_is_left_out(kind):
     task = make_tasks(kind)[0]
     (local,) = fit_once([task], {})
-    last = np.random.default_rng(0).normal(size=(1, task.dim))
-    np.testing.assert_array_equal(personalise_by_groups(task, local, local.model[None], last, 10), local.model)
+    last = np.random.default_rng(0).normal(size=(3, task.dim))
+    np.testing.assert_array_equal(personalise_by_groups(task, local, np.tile(local.model, (3, 1)), last), local.model)
 
 
 @pytest.mark.parametrize("method", ["diffusion", "pdmm"])
@@ -79,6 +79,22 @@ def test_a_minority_of_similar_neighbours_is_enough_under_attack(method, attack)
 def test_unrelated_tasks_on_a_ring_lose_little_under_attack(attack):
     unrelated = {"data": "synthetic:rows=40,features=12,clusters=15", "topology": "ring"}
     assert compare_with_alone(**CLUSTERS | unrelated, algorithm="laplacian", byzantine="20%", attack=attack) < 1.05
+
+
+@pytest.mark.parametrize("attack", ["hug", "benchmarks.robustness.personalised_attack:Disguise"])
+def test_attackers_that_pose_as_a_cluster_gain_little(attack):
+    unrelated = {"data": "synthetic:rows=120,features=24,clusters=15", "test": 0.8}
+    assert compare_with_alone(**CLUSTERS | unrelated, algorithm="laplacian", byzantine="20%", attack=attack) < 1.05
+
+
+@pytest.mark.parametrize("method", ["diffusion", "laplacian"])
+def test_equal_tasks_with_correlated_features_do_not_stall(method, tmp_path):
+    rng = np.random.default_rng(0)
+    common, difference, noise = rng.normal(size=(3, 400))
+    x = np.column_stack([common, common + 0.01 * difference])
+    np.savez(tmp_path / "rows.npz", X=x, y=difference + 0.1 * noise)
+    equal = {"data": str(tmp_path / "rows.npz"), "partition": "iid", "ranks": 8, "topology": "complete"}
+    assert measure_error(**equal, algorithm=method, screen="auto") < 0.12
 
 
 def test_label_skew_keeps_the_accuracy_of_learning_alone_under_attack():

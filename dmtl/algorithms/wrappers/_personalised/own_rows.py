@@ -77,7 +77,9 @@ class OwnRows:
     def _around_zero(self) -> Quadratic:
         return Quadratic(self.task, self.geometry, np.zeros(self.task.dim))
 
-    def conclude(self, related: Posterior, unrelated: float, models: Mat, stake: float, sparse_gain: float = 0.0) -> Vec:
+    def conclude(
+        self, related: Posterior, unrelated: float, models: Mat, stake: float, sparse_gain: float = 0.0
+    ) -> Vec:
         """Average the local model and that of a ``related`` task by their evidence, and limit the move.
 
         ``unrelated`` is the prior probability of learning alone, and ``models`` (k, d) give the neighbours' level. The
