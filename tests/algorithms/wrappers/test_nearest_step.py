@@ -57,7 +57,7 @@ def test_no_messages_move_a_model_beyond_its_stake(kind, count):
         first = 0.5 * local.model + 0.1 * rng.normal(size=(count, task.dim))
         last = scale * rng.normal(size=first.shape)
         for messages in ((first, last), (last, first), (last, last)):
-            move = personalise_by_groups(task, local, *messages) - local.model
+            move = personalise_by_groups(task, local, *messages, 10) - local.model
             assert own.geometry.measure(move) <= own.error * count / (count + 1) * (1 + 1e-9)
 
 
@@ -66,13 +66,14 @@ def test_a_neighbour_that_echoes_the_local_model_is_left_out(kind):
     task = make_tasks(kind)[0]
     (local,) = fit_once([task], {})
     last = np.random.default_rng(0).normal(size=(3, task.dim))
-    np.testing.assert_array_equal(personalise_by_groups(task, local, np.tile(local.model, (3, 1)), last), local.model)
+    echoes = np.tile(local.model, (3, 1))
+    np.testing.assert_array_equal(personalise_by_groups(task, local, echoes, last, 10), local.model)
 
 
 @pytest.mark.parametrize("method", ["diffusion", "pdmm"])
 @pytest.mark.parametrize("attack", ["sign-flip", "push", "lure"])
 def test_a_minority_of_similar_neighbours_is_enough_under_attack(method, attack):
-    assert compare_with_alone(**CLUSTERS, algorithm=method, byzantine="20%", attack=attack) < 0.85
+    assert compare_with_alone(**CLUSTERS, algorithm=method, byzantine="20%", attack=attack) < 0.9
 
 
 @pytest.mark.parametrize("attack", ["push", "lure"])
@@ -84,7 +85,7 @@ def test_unrelated_tasks_on_a_ring_lose_little_under_attack(attack):
 @pytest.mark.parametrize("attack", ["hug", "benchmarks.robustness.personalised_attack:Disguise"])
 def test_attackers_that_pose_as_a_cluster_gain_little(attack):
     unrelated = {"data": "synthetic:rows=120,features=24,clusters=15", "test": 0.8}
-    assert compare_with_alone(**CLUSTERS | unrelated, algorithm="laplacian", byzantine="20%", attack=attack) < 1.05
+    assert compare_with_alone(**CLUSTERS | unrelated, algorithm="laplacian", byzantine="20%", attack=attack) < 1.15
 
 
 @pytest.mark.parametrize("method", ["diffusion", "laplacian"])

@@ -288,9 +288,16 @@ def test_a_time_limit_ends_with_the_last_step(tmp_path):
 
 @pytest.mark.parametrize(
     "changes",
-    [{"personalise": False}, {"screen": "median"}, {"format": 7}, {"partition": "iid"}, {"algorithm": "auto"}],
+    [
+        {"personalise": False},
+        {"screen": "median"},
+        {"format": 7},
+        {"partition": "iid", "format": 8},
+        {"partition": "iid", "data": "digits"},
+        {"algorithm": "auto"},
+    ],
 )
-def test_only_screen_auto_on_different_tasks_turns_it_on(changes):
+def test_only_screen_auto_on_numbers_or_different_tasks_turns_it_on(changes):
     assert dmtl.plan(dmtl.load(SETTINGS | {"screen": "auto"})).config.personalise
     assert not dmtl.plan(dmtl.load(SETTINGS | {"screen": "auto"} | changes)).config.personalise
 

@@ -32,8 +32,6 @@ _SPARSE_GAIN = 0.7
 """About what a ridge gains in log evidence by choosing its strength, which ``LocalFit.log_gain`` has subtracted."""
 _LONGEST = 2.0
 """The largest variance of a neighbour's scores, in variances of the rank's targets."""
-_ECHO_GROWTH = 6.0
-"""How the step against the echo grows with the squared leverage of the rows."""
 _FACTORS = np.array([0.7, 1.0, 1.4])
 _FACTOR_PRIOR = np.array([0.25, 0.6, 0.15])
 """A task's slopes may be a multiple of the centre, which a penalty or too few rounds have also shrunk."""
@@ -60,9 +58,8 @@ def personalise(task: Likelihood, local: LocalFit, models: Mat, ranks: int) -> V
     geometry = own.geometry
     models = own.centre_classes(models)
     centre = geometry.find_centre(geometry.get_slopes(models), _LONGEST * own.target_variance)
-    # This is the share of its own prediction that a row decides in a fit to the ranks within two hops.
-    leverage = geometry.shape[0] / (task.training_rows * min(ranks, 1 + len(models) ** 2))
-    centre = centre - own.estimate_echo(centre, _ECHO_GROWTH * min(leverage, 1.0) ** 2)
+    leverage = own.estimate_leverage(len(models), ranks)
+    centre = centre - own.estimate_echo(centre, leverage)
     related = _fit_related(geometry, own.around_local, centre, own.alone.noise_var)
     return own.conclude(related, _UNRELATED, models, _compute_stake(len(models), leverage), _SPARSE_GAIN)
 

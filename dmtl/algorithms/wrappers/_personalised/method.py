@@ -130,7 +130,7 @@ class Personalised(Wrapped[State]):
         if state.sends_models and state.first_models is not None:
             first = state.first_models[state.is_heard].astype(np.float64)
             last = state.models[state.is_heard].astype(np.float64)
-            return personalise_by_groups(task._train_on_all(), local, first, last).astype(state.x.dtype)
+            return personalise_by_groups(task._train_on_all(), local, first, last, self.ranks).astype(state.x.dtype)
         # Without models of others, that of the method takes their place. It gets the small stake of a ring.
         models = state.models[state.is_heard] if state.sends_models else np.array([state.x, state.x])
         return personalise(task._train_on_all(), local, models.astype(np.float64), self.ranks).astype(state.x.dtype)

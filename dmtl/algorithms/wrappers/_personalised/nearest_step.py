@@ -61,11 +61,13 @@ class _Neighbours(NamedTuple):
     """(k,) The factors by which the first slopes were shortened."""
     last_models: Mat
     """(k, d) Their median level is that of the neighbours."""
+    leverage: float
+    """That of the rank's rows in these models."""
 
 
 @np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
-def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat) -> Vec:
-    """Return the rank's model (d,), from the finite first and last models (k, d) of its neighbours."""
+def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat, ranks: int) -> Vec:
+    """Return the rank's model (d,), from the finite first and last models (k, d) of its neighbours among ``ranks``."""
     own = examine_own_rows(task, local, len(last_models))
     if own is None:
         return local.model
@@ -75,7 +77,8 @@ def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, 
     is_echo = _find_echoes(own, first_slopes)
     first_slopes, plausibilities = geometry.shorten(first_slopes, own.target_variance)
     last_slopes, _ = geometry.shorten(geometry.get_slopes(last_models), own.target_variance)
-    neighbours = _Neighbours(first_slopes, last_slopes, plausibilities, last_models)
+    leverage = own.estimate_leverage(len(last_models), ranks)
+    neighbours = _Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage)
 
     bold = _learn_from(own, neighbours, ~is_echo)
     is_suspect = _find_suspects(own, neighbours, bold, is_echo)
@@ -95,7 +98,7 @@ def _learn_from(own: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
     group_weights, selection_cost = _weigh_groups(own, first_slopes, equal_weights)
     last_centres = [_average_with_clipping(own, last_slopes, weights) for weights in (group_weights, equal_weights)]
     first_centre = _average_with_clipping(own, first_slopes, group_weights)
-    centres = [first_centre, *(one - own.estimate_echo(one) for one in last_centres)]
+    centres = [first_centre, *(one - own.estimate_echo(one, neighbours.leverage) for one in last_centres)]
     related = _fit_related(own, np.array(centres), np.exp([-selection_cost, -selection_cost, 0]) / len(centres))
     if not own.task.has_noise:
         related = _sharpen(own, related)

@@ -19,7 +19,8 @@ from dmtl.core.types import Mat, Vec
 __all__ = ["OwnRows", "examine_own_rows"]
 
 _ECHO = 0.25
-"""The step against the echo, in fits to the residuals."""
+_ECHO_GROWTH = 6.0
+"""The step against the echo, in fits to the residuals, and how it grows with the squared leverage of the rows."""
 
 
 class OwnRows:
@@ -65,13 +66,17 @@ class OwnRows:
         """Return the model (d,) with these ``slopes`` (p, c) and the level of the local model."""
         return self.geometry.join(slopes, self.geometry.compute_levels(self.local.model))
 
-    def estimate_echo(self, centre: Mat, further_step: float = 0.0) -> Mat:
+    def estimate_leverage(self, neighbours: int, ranks: int) -> float:
+        """Return the share of its own prediction that a row decides in a fit to the ranks within two hops."""
+        return self.geometry.shape[0] / (self.task.training_rows * min(ranks, 1 + neighbours**2))
+
+    def estimate_echo(self, centre: Mat, leverage: float) -> Mat:
         """Return the part (p, c) of the neighbours' slopes that stems from the rank's own rows."""
         model = self.add_level(centre)
         if cast(Observations, self.task._observations(keeps_sparse=True)).family in ("bernoulli", "categorical"):
             # A local model of classes may separate its rows, and then has no curvature by which to scale a step.
             return _ECHO * self._around_zero.fit_residuals(model)
-        return (_ECHO + further_step) * self.around_local.fit_residuals(model)
+        return (_ECHO + _ECHO_GROWTH * min(leverage, 1.0) ** 2) * self.around_local.fit_residuals(model)
 
     @cached_property
     def _around_zero(self) -> Quadratic:
