@@ -189,6 +189,6 @@ fi
 [ "${launcher[1]:-}" != --with-ft ] || launcher=("${launcher[0]}")
 [ "$slots" -ge 10 ] || launcher+=("${oversubscribe[@]}")
 demonstration=("$bin/python" "$here/benchmarks/suites/demonstration.py" --seed "${SEED:-0}")
-say "ten states on ten ranks learn their product from five years each; each step changes one thing"
+say "ten people on ten ranks learn to recognise shoulder exercises; each step changes one thing"
 "${launcher[@]}" -n 10 "${demonstration[@]}" run
 "${demonstration[@]}" report

@@ -2,8 +2,8 @@
 
     python benchmarks/figures/demonstration.py [--seeds 1] [--out docs/images/demonstration.png]
 
-Runs in the simulator, whose models have the same bits as those of MPI ranks. A cell is the mean test RMSE of the eight
-honest ranks. The seed decides which years are for testing, the graph, and which two ranks are Byzantine. The
+Runs in the simulator, whose models have the same bits as those of MPI ranks. A cell is the mean test error of the eight
+honest ranks. The seed decides which recordings are for testing, the graph, and which two ranks are Byzantine. The
 picture is that of seed 0, and is drawn only with --out.
 """
 
@@ -43,10 +43,9 @@ def draw(runs: Sequence[Run], summaries: Sequence[RunReport]) -> bytes:
     errors = compute_errors(runs)
     fills = ["0.6", *(COLOURS[0] if error < errors[0] else RED for error in errors[1:])]
     bars = axes.barh(names, errors, color=fills)
-    verdicts = [f" (attack: {one.defence.verdict})" if one.defence else "" for one in summaries]
-    axes.bar_label(bars, [f"{error:.2f}{text}" for error, text in zip(errors, verdicts, strict=True)], padding=4)
-    axes.set_xlabel("test RMSE of the honest ranks; lower is better")
-    axes.margins(x=0.35, y=0.02)
+    axes.bar_label(bars, fmt="%.2f", padding=4)
+    axes.set_xlabel("test error of the honest ranks' own models; lower is better")
+    axes.margins(x=0.1, y=0.02)
     axes.invert_yaxis()
     axes.spines[["top", "right"]].set_visible(False)
     return png(figure)

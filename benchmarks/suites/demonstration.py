@@ -1,4 +1,4 @@
-"""The demonstration of ./run_mpi.sh: six runs, each of which changes one thing.
+"""The demonstration of ./run_mpi.sh: five runs, each of which changes one thing.
 
     mpirun -n 10 python benchmarks/suites/demonstration.py run      # without mpirun the ranks are simulated
     python benchmarks/suites/demonstration.py report
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from dmtl.results.report.summary import RunReport
 
 SETTINGS = Path(__file__).with_suffix(".toml")
-ROUNDS = 100
 
 
 class Step(NamedTuple):
@@ -46,11 +45,14 @@ class Step(NamedTuple):
 
 STEPS = (
     Step("1-alone", {"algorithm": "local:best=true"}, "Alone"),
-    Step("2-gossip", {"algorithm": "laplacian", "personalise": True, "rounds": ROUNDS}, "With personalised gossip"),
-    Step("3-attacked", {"byzantine": "2", "attack": "gaussian:100"}, "With two Byzantine ranks that send noise"),
-    Step("4-screened", {"screen": "trimmed-mean:b=2"}, "With a trimmed mean"),
-    Step("5-primal-dual", {"algorithm": "pdmm", "screen": "cs-plus:b=2"}, "With screened primal-dual updates"),
-    Step("6-star", {"topology": "star"}, "On a star, where nine ranks have a single neighbour"),
+    Step("2-gossip", {"algorithm": "laplacian", "rounds": 100}, "With gossip"),
+    Step("3-attacked", {"byzantine": "2", "attack": "sign-flip:10"}, "With two Byzantine ranks that flip their models"),
+    Step("4-screened", {"screen": "auto", "rounds": 500}, "With screened gossip"),
+    Step(
+        "5-primal-dual",
+        {"algorithm": "pdmm", "screen": "cs-plus:b=2", "personalise": True, "rounds": 200},
+        "With screened primal-dual updates",
+    ),
 )
 
 
@@ -75,7 +77,9 @@ def read_steps(out: Path) -> tuple[list[Run], list[RunReport], list[str]]:
     from dmtl.results.report.reader import read_run
 
     runs = [read_run(str(out / step.name)) for step in STEPS]
-    summaries, warnings = compare(runs)
+    summaries, _ = compare(runs)
+    # The attacked step is meant to fail, so the advice to give it more rounds or a screen is left out.
+    _, warnings = compare([run for step, run in zip(STEPS, runs, strict=True) if "attack" not in step.change])
     return runs, summaries, warnings
 
 
@@ -87,10 +91,17 @@ def name_change(step: Step, run: Run) -> str:
     return f"{'method' if setting == 'algorithm' else setting} {value.partition(':')[0]}"
 
 
-def compute_errors(runs: Sequence[Run], metric: str = "test_rmse") -> list[float]:
-    """Return the mean of a metric in each step, to two decimals, over the ranks that are honest in all steps."""
+def compute_errors(runs: Sequence[Run], is_personalised: bool = False) -> list[float]:
+    """Return the mean test error of each step, to two decimals, over the ranks that are honest in all steps.
+
+    It is that of the methods' own models, unless it ``is_personalised``.
+    """
     byzantine = {rank for run in runs for rank in run.byzantine}
-    return [round(fmean(rank.last(metric) for rank in run.ranks if rank.rank not in byzantine), 2) for run in runs]
+    errors = []
+    for run in runs:
+        metric = "method_test_error" if run.config.get("personalise") and not is_personalised else "test_error"
+        errors.append(round(fmean(rank.last(metric) for rank in run.ranks if rank.rank not in byzantine), 2))
+    return errors
 
 
 def describe_steps(errors: Sequence[float]) -> Iterator[str]:
@@ -108,18 +119,18 @@ def print_report(out: Path) -> None:
 
     runs, summaries, warnings = read_steps(out)
     errors = compute_errors(runs)
-    lines = [["step", "what changes", "screen", "the attack", "before", "error"]]
-    own_errors = [errors[0], *compute_errors(runs[1:], "method_test_rmse")]
-    for step, run, summary, own_error, error in zip(STEPS, runs, summaries, own_errors, errors, strict=True):
+    lines = [["step", "what changes", "screen", "error", "personalised"]]
+    last_errors = compute_errors(runs, is_personalised=True)
+    for step, run, summary, error, last_error in zip(STEPS, runs, summaries, errors, last_errors, strict=True):
         screen = "none" if summary.screen == "average" else summary.screen.partition(":")[0]
-        verdict = summary.defence.verdict if summary.defence else "-"
-        numbers = [f"{own_error:.2f}", f"{error:.2f}"]
-        lines.append([step.name, name_change(step, run), screen, verdict, *numbers])
-    print(f"\n{aligned(lines, 4)}\n")
-    print("error: mean test RMSE of the same eight honest ranks, about in percent of the product.")
-    print("before: that of the method's own models, before each rank weighs its neighbours against learning alone.\n")
+        personalised = f"{last_error:.2f}" if run.config.get("personalise") else "-"
+        lines.append([step.name, name_change(step, run), screen, f"{error:.2f}", personalised])
+    print(f"\n{aligned(lines, 3)}\n")
+    print("error: the share of test rows that the methods' own models misclassify, on the same eight honest ranks.")
+    print("personalised: that after a last step, which limits the harm that any attack can do.\n")
     for sentence in describe_steps(errors):
         print(sentence, flush=True)
+    print("\nEach person has trained on all seven exercises, but with one arm each, and is tested on the other arm.")
     for sentence in warnings:
         print(f"demonstration: warning: {sentence}", file=sys.stderr)
     fitted = read_fitted(runs, [summary.name for summary in summaries])
