@@ -21,7 +21,7 @@ from benchmarks.robustness.personalised import evaluate
 PRODUC = {"data": "produc", "tasks": "0-9", "test": 0.7}
 ATTACKERS = (2, 7)
 TOPOLOGIES = ("ring", "random-regular:d=6", "complete")
-ATTACKS = ("push", "lure")
+ATTACKS = ("push", "lure", "hug")
 ROUNDS = 300
 Metrics = list[dict[str, float]]
 

@@ -288,7 +288,7 @@ class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]
         A map of the features for nonlinear models, such as ``"auto"`` or ``"rbf"``.
     personalise : bool, optional
         Whether each rank finishes by weighing its neighbours' models against learning alone, on its own rows. By
-        default it does with ``screen="auto"``, where linear tasks differ.
+        default it does with ``screen="auto"``, for linear tasks, except equal tasks of classes.
 
     Attributes
     ----------
@@ -448,7 +448,7 @@ class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
         A map of the features for nonlinear models, such as ``"auto"`` or ``"rbf"``.
     personalise : bool, optional
         Whether each rank finishes by weighing its neighbours' models against learning alone, on its own rows. By
-        default it does with ``screen="auto"``, where linear tasks differ.
+        default it does with ``screen="auto"``, for linear tasks, except equal tasks of classes.
 
     Attributes
     ----------

@@ -190,7 +190,7 @@ def simulate(
         Whether to run, with a warning, a combination that would be refused because it has no guarantee.
     personalise : bool, optional
         Whether each rank finishes by weighing its neighbours' models against learning alone, on its own rows. By
-        default it does with ``screen="auto"``, where linear tasks differ.
+        default it does with ``screen="auto"``, for linear tasks, except equal tasks of classes.
     loss : TaskSettings or str, optional
         The loss on arrays, such as ``"logistic:l2=0.1"`` or ``"mlp"``. By default text, two whole numbers and up to ten
         different integers are classes, for logistic or softmax regression, and other targets get least squares.

@@ -115,8 +115,8 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     compressor : component, optional
         The compression of messages.
     screen : component or list of components, default="average"
-        Any pre-screens in order, then the screen. ``"auto"`` means ``"gate-cap-anchor"`` if ranks have different tasks,
-        and ``"cs-plus"`` otherwise.
+        Any pre-screens in order, then the screen. ``"auto"`` chooses one that suits the method, the tasks and the
+        graph.
     byzantine : list of dict, optional
         Groups of Byzantine ranks, each with the keys ``count`` or ``ranks``, and ``attack`` or ``poison``. A
         count is a number or a share such as ``"20%"``. Its ranks are drawn at random; ``"20%@hubs"`` takes those with
@@ -207,7 +207,8 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         Whether a run of linear tasks records in its folder the test errors of learning alone.
     personalise : bool, optional
         Whether each rank ends by weighing its neighbours' models against learning alone, on its own training rows. The
-        rounds stay as they are. By default ``screen="auto"`` turns this on where linear tasks differ.
+        rounds stay as they are. By default ``screen="auto"`` turns this on for linear tasks, except equal tasks
+        of classes.
     tune_folds : int, optional
         The folds of cross-validation for `tune`; 1 is a single split. By default penalties on linear tasks have 5,
         unless the run has Byzantine ranks, a screen, `held_out` or few `rounds`.

@@ -158,7 +158,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "--personalise/--no-personalise",
             default=None,
             help="Finish by weighing the neighbours' models against learning alone, on each rank's own rows. Default: "
-            "with --screen auto, where linear tasks differ.",
+            "with --screen auto, for linear tasks, except equal tasks of classes.",
         ),
         click.option("--start-from", metavar="RUN", help="Begin at the models of a finished run; the data may be new."),
     ],
