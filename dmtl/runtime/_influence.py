@@ -38,9 +38,6 @@ class Shifts:
 
     def update(self, attacked: Sequence[NodeState], silent: Sequence[NodeState]) -> None:
         """Compare the models of one round."""
-        if self._shape[0] == 1:
-            self._update_one(attacked[0].x, silent[0].x)
-            return
         moves = self._stack_models(silent)
         gaps = self._stack_models(attacked)
         gaps -= moves
@@ -48,18 +45,6 @@ class Shifts:
         distances = np.sqrt(np.vecdot(gaps, gaps))
         self.travelled = np.maximum(self.travelled, np.sqrt(np.vecdot(moves, moves)))
         self.largest = np.maximum(self.largest, np.where(distances == 0, 0, distances / self.travelled))
-
-    def _update_one(self, attacked: Vec, silent: Vec) -> None:
-        """Do the same for a process with one node, with fewer calls of numpy. NaN prevails, as in ``np.maximum``."""
-        gap = np.subtract(attacked, silent, dtype=np.float64)
-        move = silent - self._starts[0]
-        length = sqrt(move.dot(move))
-        if length > self.travelled[0] or isnan(length):
-            self.travelled[0] = length
-        distance = sqrt(gap.dot(gap))
-        shift = distance and distance / self.travelled[0]
-        if shift > self.largest[0] or isnan(shift):
-            self.largest[0] = shift
 
     def _stack_models(self, states: Sequence[NodeState]) -> Mat:
         """Return the models as rows. Private layers may differ in size, so short ones are filled with zeros."""

@@ -92,12 +92,6 @@ class TwinExchange(Exchange):
     has_run_ended = False
     """Whether the attacked run has terminated here. A round also fails where neighbours differ in this, because one
     would then wait for the other's twin, and the other for its run."""
-    sends_early = False
-    """Whether each ``send`` must follow a ``send_early`` of the same outbox."""
-
-    def send_early(self, outbox: Outbox) -> None:
-        """Begin to send the messages of the next round, without waiting."""
-        raise NotImplementedError
 
 
 class GroupState(NamedTuple):
@@ -210,10 +204,8 @@ class Group:
 class SingleRank(Group):
     """The silent twin's group in a job with a process for each rank. Its messages are those of its node."""
 
-    def __init__(self, node: Node, rounds: int) -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
-        self._rounds = rounds
-        self._sent: tuple[Outbox, NodeState] | None = None
         self.view = node.view
 
     def mailbox(self) -> Mailbox:
@@ -221,21 +213,9 @@ class SingleRank(Group):
         return self._node.mailbox()
 
     def advance(self, states: States, exchange: Exchange | None) -> States:
-        """Return the state after one round. The next call must continue from it."""
-        assert isinstance(exchange, TwinExchange)
-        node = self._node
-        if not exchange.sends_early:
-            return [play_round(node, exchange, states[0])]
-        outbox, state = self._sent or self._send_early(states[0], exchange)
-        exchange.send(outbox)
-        state = node.step(node.meanwhile(state), exchange.receive())
-        self._sent = self._send_early(state, exchange) if state.view.round < self._rounds else None
-        return [state]
-
-    def _send_early(self, state: NodeState, exchange: TwinExchange) -> tuple[Outbox, NodeState]:
-        outbox, state = self._node.send(state)
-        exchange.send_early(outbox)
-        return outbox, state
+        """Return the state after one round."""
+        assert exchange is not None
+        return [play_round(self._node, exchange, states[0])]
 
 
 class _Border:

@@ -69,11 +69,8 @@ def test_the_times_of_all_phases_fill_the_run_without_overlap(shared_job, tmp_pa
         (2, 120, AUTO),
         (4, 4, RUNS["poison"]),
         (4, 4, RUNS["directed"]),
-        (4, 4, RUNS["stop"]),
-        (4, 4, RUNS["sealed"]),
-        (4, 4, [*GOSSIP, "--attack", "sign-flip", "--data", "synthetic:rows=20,features=130"]),
     ],
-    ids=["rushing", "stop", "auto", "auto-joint", "by-edge", "directed", "single-stop", "sealed", "long-models"],
+    ids=["rushing", "stop", "auto", "auto-joint", "by-edge", "directed"],
 )
 def test_a_job_has_the_verdict_of_the_simulator(processes, ranks, options, shared_job, tmp_path):
     options = [*SMALL, "--ranks", str(ranks), "--topology", "exponential", "--byzantine", "1,2", *options]
@@ -99,19 +96,6 @@ def test_a_job_that_a_signal_has_stopped_resumes_with_its_twin(mpirun, gate, tmp
     assert "stopped by SIGUSR1" in job.communicate(timeout=TIMEOUT)[1]
     assert mpirun(3, *RUN, "--resume", str(tmp_path / "job")).returncode == 0
     assert dmtl("run", *FLIPPED, "--out", str(tmp_path / "one")).code == 0
-    assert read_influences(tmp_path / "job") == read_influences(tmp_path / "one")
-
-
-def test_a_twin_that_has_sent_its_next_model_stops_and_resumes(mpirun, shared_job, gate, tmp_path):
-    options = [*FLIPPED, "--ranks", "4"]
-    gate.close(9)
-    job = mpirun(4, *RUN, *options, "--out", str(tmp_path / "job"), wait=False)
-    wait_for_round(job, tmp_path / "job", range(4), 8)
-    send(tmp_path / "job", signal.SIGUSR1, *range(4))
-    gate.open()
-    assert "stopped by SIGUSR1" in job.communicate(timeout=TIMEOUT)[1]
-    shared_job(4, "run", "--resume", str(tmp_path / "job"))
-    assert dmtl("run", *options, "--out", str(tmp_path / "one")).code == 0
     assert read_influences(tmp_path / "job") == read_influences(tmp_path / "one")
 
 

@@ -2,9 +2,6 @@
 
 A round begins with one byte to each neighbour, and models follow only where both have sent the same. So a process can
 leave at any time by sending another byte, without waiting, and no long message stays without a receiver.
-
-A short model needs no such care, and travels with the byte. It is sent as soon as the last round has ended, so it has
-usually arrived when the run's round ends, and the twin adds no wait of its own.
 """
 
 from __future__ import annotations
@@ -27,8 +24,6 @@ __all__ = ["MpiTwinExchange"]
 
 _LEAVES = 2
 """The byte of a process that leaves. Otherwise it is ``has_run_ended``."""
-_SHORT = 1000
-"""The most bytes of a short model, well below the eager limits of MPI libraries."""
 
 
 class MpiTwinExchange(TwinExchange):
@@ -47,44 +42,18 @@ class MpiTwinExchange(TwinExchange):
         self._wire = MpiWire(
             comm, self._view, config.patience, config.stall_warn, lambda *_: None, self._poll, run.first_rank
         )
-        self.sends_early = not self._is_framed and 0 < self._mailbox.sent.nbytes <= _SHORT
-        processes = dict.fromkeys((*self._view.sources, *self._view.targets))
-        self._rooms = np.zeros((len(processes), 1 + self.sends_early * self._mailbox.sent.nbytes), np.uint8)
-        self._heard = dict(zip(processes, self._rooms, strict=True))
-        self._outgoing = group.mailbox() if self.sends_early else self._mailbox
-        """Early messages stay out of the mailbox, which is a part of the last round's state."""
-        self._sent_byte = 0
+        self._heard = {process: np.zeros(1, np.uint8) for process in (*self._view.sources, *self._view.targets)}
 
     def send(self, outbox: Outbox) -> None:
         """Swap the messages of a round; raise TransportError if the run or its twin lacks a neighbour."""
         self._waits_since = read_waiting_clock()
         if not self._run.lost:
-            self._wire.play(lambda: self._collect_short(outbox) if self.sends_early else self._swap(outbox))
-        if self._run.lost or self._wire.lost or set(self._rooms[:, 0].tolist()) - {self._sent_byte}:
+            self._wire.play(lambda: self._swap(outbox))
+        if self._run.lost or self._wire.lost or not all(map(self._agrees, self._heard)):
             raise TransportError("the silent twin has lost a neighbour.")
 
-    def send_early(self, outbox: Outbox) -> None:
-        """Begin to send the byte and the short model of the next round."""
-        self._sent_byte = int(self.has_run_ended)
-        byte = bytes([self._sent_byte])
-        outgoing = self._outgoing
-        if outgoing.post(outbox):
-            messages = dict(zip(self._view.targets, outgoing.edges, strict=True))
-            for process in self._heard:
-                content = messages[process].tobytes() if process in messages else b""
-                self._wire.post([process], np.frombuffer(byte + content, np.uint8))
-        else:
-            self._wire.post([*self._heard], np.frombuffer(byte + outgoing.sent.tobytes(), np.uint8))
-
-    def _collect_short(self, outbox: Outbox) -> None:
-        self._mailbox.post(outbox)
-        self._wire.collect(self._heard)
-        received = self._mailbox.received.reshape(-1, self._mailbox.sent.size).view(np.uint8)
-        received[:] = self._rooms[: len(received), 1:]
-
     def _swap(self, outbox: Outbox) -> None:
-        self._sent_byte = int(self.has_run_ended)
-        self._wire.post([*self._heard], np.array([self._sent_byte], np.uint8))
+        self._wire.post([*self._heard], np.array([self.has_run_ended], np.uint8))
         self._wire.collect(self._heard, flush=False)
         for target, message in zip(self._view.targets, self._list_messages(outbox), strict=True):
             if self._agrees(target):
@@ -102,7 +71,7 @@ class MpiTwinExchange(TwinExchange):
         return [*self._mailbox.edges] if per_edge else [self._mailbox.sent] * len(self._view.targets)
 
     def _agrees(self, process: int) -> bool:
-        return bool(self._heard[process][0] == self._sent_byte)
+        return bool(self._heard[process][0] == self.has_run_ended)
 
     def receive(self) -> Inbox:
         """Return the messages that have been swapped."""

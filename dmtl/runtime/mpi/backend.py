@@ -158,7 +158,7 @@ class MpiBackend(Connected):
     def group_twin(self, twin: Plan, nodes: Sequence[Node]) -> Group:
         """Return the group of the silent twin's nodes in this process; collective."""
         if isinstance(self.unit, Node):
-            return SingleRank(nodes[0], twin.config.rounds)
+            return SingleRank(nodes[0])
         return Group(nodes, places_of(twin, self.comm.size, twin.seat), self.comm.rank)
 
     def connect_twin(self, group: Group) -> None:
