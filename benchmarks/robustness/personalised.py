@@ -40,6 +40,7 @@ OTHERS = (
 )
 ATTACKS = ("push", "lure")
 DISGUISED_ATTACKS = ("hug", "benchmarks.robustness.personalised_attack:Disguise")
+IMPOSTORS = ("benchmarks.robustness.personalised_attack:Impostors",)
 EXPOSED_GRAPHS = ("six neighbours", "ring")
 ALONE = {"algorithm": "local:best=true"}
 Settings = dict[str, Any]
@@ -81,13 +82,13 @@ def compare_methods(given: Namespace) -> str:
             settings = {"algorithm": method, "screen": "auto", "rounds": given.rounds}
             cells.append([measure(draws, **settings).sum(), *measure_worst(draws, ATTACKS, **settings)])
         settings = {"algorithm": METHODS[0], "screen": "auto", "rounds": given.rounds}
-        for defence in (settings, settings | {"screen": "median", "personalise": True}):
-            cells.append(measure_worst(draws, DISGUISED_ATTACKS, **defence))
+        cells += [measure_worst(draws, attacks, **settings) for attacks in (DISGUISED_ATTACKS, IMPOSTORS)]
+        cautious = settings | {"screen": "median", "personalise": True}
+        cells.append(measure_worst(draws, DISGUISED_ATTACKS + IMPOSTORS, **cautious))
         lines.append([name, *(" / ".join(f"{error / alone:.2f}" for error in cell) for cell in cells)])
         say(" | ".join(lines[-1]))
-    return table(
-        ["set", *(f"`{method}`" for method in ("auto", *METHODS)), "disguised attacks", "the same with `median`"], lines
-    )
+    methods = (f"`{method}`" for method in ("auto", *METHODS))
+    return table(["set", *methods, "disguised attacks", "impostors", "all three with `median`"], lines)
 
 
 def compare_others(given: Namespace) -> str:

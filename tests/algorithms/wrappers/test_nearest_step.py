@@ -73,7 +73,7 @@ def test_a_neighbour_that_echoes_the_local_model_is_left_out(kind):
 @pytest.mark.parametrize("method", ["diffusion", "pdmm"])
 @pytest.mark.parametrize("attack", ["sign-flip", "push", "lure"])
 def test_a_minority_of_similar_neighbours_is_enough_under_attack(method, attack):
-    assert compare_with_alone(**CLUSTERS, algorithm=method, byzantine="20%", attack=attack) < 0.9
+    assert compare_with_alone(**CLUSTERS, algorithm=method, byzantine="20%", attack=attack) < 0.85
 
 
 @pytest.mark.parametrize("attack", ["push", "lure"])
@@ -83,7 +83,7 @@ def test_unrelated_tasks_on_a_ring_lose_little_under_attack(attack):
 
 
 @pytest.mark.parametrize("attack", ["hug", "benchmarks.robustness.personalised_attack:Disguise"])
-def test_attackers_that_pose_as_a_cluster_gain_little(attack):
+def test_attackers_that_copy_one_plausible_model_gain_little(attack):
     unrelated = {"data": "synthetic:rows=120,features=24,clusters=15", "test": 0.8}
     assert compare_with_alone(**CLUSTERS | unrelated, algorithm="laplacian", byzantine="20%", attack=attack) < 1.15
 

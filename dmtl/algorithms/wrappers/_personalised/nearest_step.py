@@ -12,17 +12,16 @@ An honest neighbour's first model has not seen this rank's rows, so these rows c
 4. Each centre is the mean of a prior whose width the rows choose. The posterior means and the best local model are
    averaged by their evidence, and the level is weighed against that of the neighbours.
 5. The move from the local model is cut at less than the estimated error of that model.
-6. Attackers who know the rows can pose as a group, and the rows cannot tell it from a true one. So the rank repeats
-   points 2 to 5 without the fifth of its neighbours that lie farthest in the direction of its move. It risks only half
-   of the gain of that cautious model on the way to the bolder one.
+6. An attacker who knows the rows can pose as a similar task. So the rank repeats points 2 to 5 without the neighbour
+   that lies farthest in the direction of its move, and without its copies. It risks only half of the gain of
+   this cautious model on the way to the bolder one.
 
-More than a fifth of a rank's neighbours may attack. So the guarantee rests on point 5 alone, and holds for all messages
-and any number of attackers.
+Several attackers can imitate independent tasks, and no rank can tell them from a true group of that size. So the
+guarantee rests on point 5 alone, and holds for all messages and any number of attackers.
 """
 
 from __future__ import annotations
 
-from math import ceil
 from typing import NamedTuple
 
 import numpy as np
@@ -43,10 +42,10 @@ _FACTORS = np.array([1.0, 1.4])
 """A task's slopes may be a multiple of a centre, because its neighbours have shrunk their models."""
 _DEVIATION = 0.3
 """A related task's median deviation from a centre has this share of the variances of noise and centre together."""
-_SUSPECTED = 0.2
-"""The share of the neighbours, rounded up, that the cautious model leaves out."""
+_EXPECTED_ATTACKERS = 0.2
+"""If this share of the neighbours are echoes, the rank suspects no others."""
 _RISKED = 0.5
-"""The share of the cautious model's gain that the rank risks on these neighbours."""
+"""The share of the cautious model's gain that the rank risks on the suspects."""
 _CLIPPING_STEPS = 3
 
 
@@ -81,10 +80,9 @@ def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, 
     neighbours = _Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage)
 
     bold = _learn_from(own, neighbours, ~is_echo)
-    is_suspect = _find_suspects(own, neighbours, bold, is_echo)
-    if np.array_equal(is_suspect, is_echo):
+    if is_echo.mean() >= _EXPECTED_ATTACKERS:
         return bold
-    cautious = _learn_from(own, neighbours, ~is_suspect)
+    cautious = _learn_from(own, neighbours, ~is_echo & ~_find_suspects(own, neighbours, bold, is_echo))
     return limit_move(cautious, bold, _RISKED * geometry.measure(cautious - local.model), geometry.measure)
 
 
@@ -108,14 +106,14 @@ def _learn_from(own: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
 
 
 def _find_suspects(own: OwnRows, neighbours: _Neighbours, model: Vec, is_echo: Mask) -> Mask:
-    """Mark the echoes, and fill the suspected share with the neighbours that pull hardest towards ``model``."""
+    """Mark the neighbour that pulls hardest towards ``model`` and is no echo, and those that have copied it."""
     geometry = own.geometry
     (direction,) = geometry.whiten(geometry.get_slopes(model - own.local.model)[None])
-    first_pulls = geometry.whiten(neighbours.first_slopes) @ direction
-    last_pulls = geometry.whiten(neighbours.last_slopes) @ direction
-    pulls = np.where(is_echo, np.inf, np.maximum(first_pulls, last_pulls))
-    is_suspect = is_echo.copy()
-    is_suspect[(-pulls).argsort(kind="stable")[: ceil(_SUSPECTED * len(pulls))]] = True
+    first = geometry.whiten(neighbours.first_slopes)
+    pulls = np.maximum(first @ direction, geometry.whiten(neighbours.last_slopes) @ direction)
+    boldest = np.where(is_echo, -np.inf, pulls).argmax()
+    # Independent rows give models that differ by about their uncertainty, even if the tasks are equal.
+    is_suspect: Mask = np.square(first - first[boldest]).sum(axis=1) <= own.alone.uncertainty / 2
     return is_suspect
 
 
