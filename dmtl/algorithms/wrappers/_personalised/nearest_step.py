@@ -44,6 +44,8 @@ _DEVIATION = 0.3
 """A related task's median deviation from a centre has this share of the variances of noise and centre together."""
 _EXPECTED_ATTACKERS = 0.2
 """If this share of the neighbours are echoes, the rank suspects no others."""
+_COPY = 0.2
+"""A copy of a first model lies within this share of the usual squared distance between independent ones."""
 _RISKED = 0.5
 """The share of the cautious model's gain that the rank risks on the suspects."""
 _CLIPPING_STEPS = 3
@@ -112,8 +114,9 @@ def _find_suspects(own: OwnRows, neighbours: _Neighbours, model: Vec, is_echo: M
     first = geometry.whiten(neighbours.first_slopes)
     pulls = np.maximum(first @ direction, geometry.whiten(neighbours.last_slopes) @ direction)
     boldest = np.where(is_echo, -np.inf, pulls).argmax()
-    # Independent rows give models that differ by about their uncertainty, even if the tasks are equal.
-    is_suspect: Mask = np.square(first - first[boldest]).sum(axis=1) <= own.alone.uncertainty / 2
+    # Independent rows give models that differ by about their uncertainty, or if they are much shrunk, by their length.
+    usual_distance = min(own.alone.uncertainty, first[boldest] @ first[boldest])
+    is_suspect: Mask = np.square(first - first[boldest]).sum(axis=1) <= _COPY * usual_distance
     return is_suspect
 
 
