@@ -245,7 +245,9 @@ def _list_cells(table: Table) -> list[dict[str, str | float]]:
 
 
 def _csv(table: Table) -> str:
-    notes = " ".join(["Worst honest rank of each run."] * table.layout.worst_rank + describe_others(table))
+    # Programs read the CSV of earlier releases, so the test set that those used adds no note.
+    sentences = [one for one in describe_others(table) if one != describe_test_sets(["own"])]
+    notes = " ".join(["Worst honest rank of each run."] * table.layout.worst_rank + sentences)
     records = [record | {"note": notes} if notes else record for record in _list_cells(table)]
     file = StringIO()
     writer = csv.writer(file, lineterminator="\n")

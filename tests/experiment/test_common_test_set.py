@@ -52,6 +52,8 @@ def test_the_tables_of_runs_and_studies_name_their_test_set(tmp_path, test_set, 
     commands.dmtl("study", *options, "--over=topology=ring,star", "--seeds=1", "--jobs=1", f"--out={tmp_path / 'all'}")
     for name in ("run", "all"):
         assert sentence in " ".join(commands.dmtl("report", str(tmp_path / name)).stdout.split())
+    csv = commands.dmtl("report", str(tmp_path / "all"), "--format", "csv").stdout
+    assert (sentence in csv) == (test_set == "common")
 
 
 def test_the_test_set_is_part_of_the_identity_and_stored_runs_have_their_own():
