@@ -97,8 +97,7 @@ def prefers_personalising(config: Config, tasks_differ: bool) -> bool:
     """
     if tasks_differ or not is_blind(config):
         return tasks_differ and is_auto(config)
-    is_one_task = (config.partition or {}).get("name") in _EQUAL_PARTITIONS and config.shift is None
-    return is_one_task and (config.task or {}).get("name") in _LOSSES_OF_NUMBERS
+    return not _differ_in_rows(config) and (config.task or {}).get("name") in _LOSSES_OF_NUMBERS
 
 
 def _differ_in_rows(config: Config, has_natural_tasks: bool = True) -> bool:
