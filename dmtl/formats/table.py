@@ -37,7 +37,7 @@ __all__ = [
     "SETTINGS",
 ]
 
-FORMAT = 9
+FORMAT = 10
 """the format that this version writes"""
 FIRST_FORMAT_WITH_SAMPLES = 5
 """before it, a rank of a large mixed model kept its nearest tasks and no common sample"""
@@ -168,6 +168,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "data file": {"labelled": "numbers"},
         "algorithm shared-subspace": {"settles": False},
     },
+    10: {},
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""
 
@@ -183,5 +184,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     ),
     8: (),
     9: (),
+    10: (),
 }
 """format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""
