@@ -31,7 +31,8 @@ class Geometry:
         _, moments, scores = task.expansion(np.zeros(task.dim))
         self.has_intercept = bool(task.intercepts)
         centred, self.mean_row = centre_moments(moments, self.has_intercept)
-        covariance = centred / (moments[-1, -1] if self.has_intercept else task.training_rows * task._mean_weight())
+        total_weight = moments[-1, -1] if self.has_intercept else task.training_rows * task._mean_weight()
+        covariance = centred / total_weight
         features = len(covariance)
         self.shape = features, len(scores)
         self.scales: Vec = find_own_scales(covariance.diagonal()[None])[0] if features else np.ones(0)
@@ -45,7 +46,12 @@ class Geometry:
         unspanned = features / (features + task.training_rows)
         self.new_variances: Mat = (1 - unspanned) * variances + unspanned * mean_variance
         """(p, 1) The variance of new rows along each axis, in ascending order."""
+        self._new_deviations = np.sqrt(self.new_variances)
         self._task = task
+        self._constant_curvature: Curvature | None = None
+        if task.has_noise:  # Least squares has the same Hessian at every model.
+            level = total_weight * self.has_intercept
+            self._constant_curvature = Curvature(total_weight * values, axes, self.mean_row, level)
         self._rotated: RotatedRows | None = None
         if AUTO_PARAMETERS < features <= _MOST_ROTATED / task.training_rows:
             rows = task._observations(keeps_sparse=True)
@@ -58,6 +64,8 @@ class Geometry:
             gradient, weights, scores = self._task._expand_by_rows(model)
             return gradient, self._rotated.weigh(weights), scores
         gradient, moments, scores = self._task.expansion(model)
+        if self._constant_curvature:
+            return gradient, self._constant_curvature, scores
         centred, mean_row = centre_moments(moments, self.has_intercept)
         level = moments[-1, -1] * self.has_intercept
         return gradient, Curvature(*decompose(centred, self.scales), mean_row, level), scores
@@ -73,13 +81,15 @@ class Geometry:
         levels: Mat = intercepts + self.mean_row @ self.get_slopes(models)
         return levels
 
-    def join(self, slopes: Mat, level: Vec) -> Vec:
-        """Return the model (d,) with these ``slopes`` (p, c) and this ``level`` (c,)."""
-        return np.append(slopes, level - self.mean_row @ slopes) if self.has_intercept else slopes.ravel()
+    def join(self, slopes: Block, level: Vec) -> Mat:
+        """Return the models (..., d) with these ``slopes`` (..., p, c) and this ``level`` (c,)."""
+        flat = slopes.reshape(*slopes.shape[:-2], -1)
+        return np.concatenate((flat, level - self.mean_row @ slopes), axis=-1) if self.has_intercept else flat
 
     def measure_slopes(self, slopes: Block) -> Vec:
         """Estimate the variance (...,) that ``slopes`` (..., p, c) give the scores of new rows."""
-        variances: Vec = (self.new_variances * np.square(self._to_axes @ slopes)).sum(axis=(-2, -1))
+        whitened = self.whiten(slopes)
+        variances: Vec = np.vecdot(whitened, whitened)
         return variances
 
     def measure(self, move: Vec) -> float:
@@ -87,14 +97,14 @@ class Geometry:
         return float(self.measure_slopes(self.get_slopes(move)) + np.square(self.compute_levels(move)).sum())
 
     def whiten(self, slopes: Block) -> Mat:
-        """Return vectors (k, p c) whose inner products are the covariances of the scores of ``slopes`` (k, p, c)."""
-        whitened: Block = np.sqrt(self.new_variances) * (self._to_axes @ slopes)
-        return whitened.reshape(len(slopes), -1)
+        """Return vectors (..., p c) whose inner products are the covariances of scores by ``slopes`` (..., p, c)."""
+        whitened: Block = self._new_deviations * (self._to_axes @ slopes)
+        return whitened.reshape(*slopes.shape[:-2], -1)
 
     def compute_cosines(self, slopes: Block) -> Mat:
         """Return the correlations (k, k) of the scores that ``slopes`` (k, p, c) give new rows; 0 for zero slopes."""
         scores = self.whiten(slopes)
-        lengths = np.linalg.norm(scores, axis=1, keepdims=True)
+        lengths = np.sqrt(np.vecdot(scores, scores))[:, None]
         directions = scores / np.where(lengths > 0, lengths, 1)
         cosines: Mat = directions @ directions.T
         return cosines

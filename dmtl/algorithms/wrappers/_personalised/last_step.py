@@ -59,7 +59,7 @@ def personalise(task: Likelihood, local: LocalFit, models: Mat, ranks: int) -> V
     models = own.centre_classes(models)
     centre = geometry.find_centre(geometry.get_slopes(models), _LONGEST * own.target_variance)
     leverage = own.estimate_leverage(len(models), ranks)
-    centre = centre - own.estimate_echo(centre, leverage)
+    centre = centre - own.estimate_echoes(centre[None], leverage)[0]
     related = _fit_related(geometry, own.around_local, centre, own.alone.noise_var)
     return own.conclude(related, _UNRELATED, models, _compute_stake(len(models), leverage), _SPARSE_GAIN)
 

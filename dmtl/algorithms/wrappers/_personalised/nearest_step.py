@@ -96,10 +96,10 @@ def _learn_from(own: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
     last_slopes = neighbours.last_slopes[is_used]
     equal_weights = neighbours.plausibilities[is_used] / neighbours.plausibilities[is_used].sum()
     group_weights, selection_cost = _weigh_groups(own, first_slopes, equal_weights)
-    last_centres = [_average_with_clipping(own, last_slopes, weights) for weights in (group_weights, equal_weights)]
-    first_centre = _average_with_clipping(own, first_slopes, group_weights)
-    centres = [first_centre, *(one - own.estimate_echo(one, neighbours.leverage) for one in last_centres)]
-    related = _fit_related(own, np.array(centres), np.exp([-selection_cost, -selection_cost, 0]) / len(centres))
+    slopes = np.array([first_slopes, last_slopes, last_slopes])
+    centres = _average_with_clipping(own, slopes, np.array([group_weights, group_weights, equal_weights]))
+    centres[1:] -= own.estimate_echoes(centres[1:], neighbours.leverage)
+    related = _fit_related(own, centres, np.exp([-selection_cost, -selection_cost, 0]) / len(centres))
     if not own.task.has_noise:
         related = _sharpen(own, related)
     # Averaging k models that are as good as the local one would remove the share k / (k + 1) of its error.
@@ -110,7 +110,7 @@ def _learn_from(own: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
 def _find_suspects(own: OwnRows, neighbours: _Neighbours, model: Vec, is_echo: Mask) -> Mask:
     """Mark the neighbour that pulls hardest towards ``model`` and is no echo, and those that have copied it."""
     geometry = own.geometry
-    (direction,) = geometry.whiten(geometry.get_slopes(model - own.local.model)[None])
+    direction = geometry.whiten(geometry.get_slopes(model - own.local.model))
     first = geometry.whiten(neighbours.first_slopes)
     pulls = np.maximum(first @ direction, geometry.whiten(neighbours.last_slopes) @ direction)
     boldest = np.where(is_echo, -np.inf, pulls).argmax()
@@ -127,7 +127,7 @@ def _find_echoes(own: OwnRows, slopes: Block) -> Mask:
     total_weight = task.training_rows * task._mean_weight()
     # The evidence of classes and counts is the probability of predicting each row from the earlier ones.
     new_misfit = own.error * total_weight / 2 if task.has_noise else -own.alone.log_evidence
-    misfits = np.array([task.misfit(own.add_level(one)) for one in slopes])
+    misfits = np.array([task.misfit(model) for model in own.add_level(slopes)])
     is_echo: Mask = misfits <= training_misfit + _ECHO_MARGIN * (new_misfit - training_misfit)
     return is_echo
 
@@ -138,7 +138,7 @@ def _weigh_groups(own: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
     np.fill_diagonal(memberships, 1)
     memberships *= prior
     memberships /= memberships.sum(axis=1, keepdims=True)
-    means = _FACTORS.mean() * np.tensordot(memberships, slopes, 1)
+    means = _FACTORS.mean() * (memberships @ slopes.reshape(len(slopes), -1)).reshape(slopes.shape)
     log_factors = own.around_local.compare(means, _weigh_deviations(own, means)) - own.alone.log_evidence
     # Groups whose Bayes factor is far above k^2 count equally, so that forged evidence cannot displace honest groups.
     log_scores = -np.logaddexp(0, 2 * np.log(len(slopes)) - log_factors)
@@ -147,23 +147,28 @@ def _weigh_groups(own: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
     return shares @ memberships, float(divergence)
 
 
-def _average_with_clipping(own: OwnRows, slopes: Block, weights: Vec) -> Mat:
-    """Return a weighted mean (p, c) of ``slopes`` (k, p, c), in which none pulls harder than the median one."""
-    centre: Mat = np.tensordot(weights, slopes, 1)
+def _average_with_clipping(own: OwnRows, slopes: Block, weights: Mat) -> Block:
+    """Return means (a, p, c) of ``slopes`` (a, k, p, c) by ``weights`` (a, k); none pulls harder than the median."""
+    whitened = own.geometry.whiten(slopes)
+    sets = np.arange(len(slopes))[:, None]
+    shares = weights
     for _ in range(_CLIPPING_STEPS):
-        distances = np.sqrt(own.geometry.measure_slopes(slopes - centre))
+        differences = whitened - shares[:, None] @ whitened
+        distances = np.sqrt(np.vecdot(differences, differences))
         order = distances.argsort(kind="stable")
         # Rounding must not decide on which side of one half an even number of equal weights falls.
-        radius = distances[order][np.searchsorted(weights[order].cumsum(), 0.5 - 1e-9)]
-        clipped_weights = np.where(distances > radius, weights * radius / distances, weights)
-        centre = np.tensordot(clipped_weights / clipped_weights.sum(), slopes, 1)
-    return centre
+        middle = (weights[sets, order].cumsum(axis=1) >= 0.5 - 1e-9).argmax(axis=1, keepdims=True)
+        radii = distances[sets, order[sets, middle]]
+        shares = np.where(distances > radii, weights * radii / distances, weights)
+        shares /= shares.sum(axis=1, keepdims=True)
+    centres: Block = np.einsum("ak,akpc->apc", shares, slopes)
+    return centres
 
 
 def _fit_related(own: OwnRows, centres: Block, prior: Vec) -> Posterior:
     """Return the posterior of a task whose slopes lie near one of the ``centres`` (a, p, c)."""
     means = np.concatenate([factor * centres for factor in _FACTORS])
-    mean_prior = np.tile(prior, len(_FACTORS)) / len(_FACTORS)
+    mean_prior = np.concatenate([prior / len(_FACTORS)] * len(_FACTORS))
     return own.around_local.average(means, mean_prior[:, None] * _weigh_deviations(own, means))
 
 

@@ -14,7 +14,7 @@ from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Posterior, Quadratic
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Mat, Vec
+from dmtl.core.types import Block, Mat, Vec
 
 __all__ = ["OwnRows", "examine_own_rows"]
 
@@ -30,6 +30,7 @@ class OwnRows:
         self.task = task
         self.local = local
         self.geometry = Geometry(task)
+        self._local_level = self.geometry.compute_levels(local.model)
         self.around_local = Quadratic(task, self.geometry, local.model)
         # As for l2=auto, every share of explained variance is equally probable.
         ridge_prior = RATIOS / (1 + RATIOS) ** 2
@@ -62,21 +63,27 @@ class OwnRows:
         centred: Mat = (by_class - by_class.mean(axis=2, keepdims=True)).reshape(models.shape)
         return centred
 
-    def add_level(self, slopes: Mat) -> Vec:
-        """Return the model (d,) with these ``slopes`` (p, c) and the level of the local model."""
-        return self.geometry.join(slopes, self.geometry.compute_levels(self.local.model))
+    def add_level(self, slopes: Block) -> Mat:
+        """Return the models (..., d) with these ``slopes`` (..., p, c) and the level of the local model."""
+        return self.geometry.join(slopes, self._local_level)
 
     def estimate_leverage(self, neighbours: int, ranks: int) -> float:
         """Return the share of its own prediction that a row decides in a fit to the ranks within two hops."""
         return self.geometry.shape[0] / (self.task.training_rows * min(ranks, 1 + neighbours**2))
 
-    def estimate_echo(self, centre: Mat, leverage: float) -> Mat:
-        """Return the part (p, c) of the neighbours' slopes that stems from the rank's own rows."""
-        model = self.add_level(centre)
-        if cast(Observations, self.task._observations(keeps_sparse=True)).family in ("bernoulli", "categorical"):
+    def estimate_echoes(self, centres: Block, leverage: float) -> Block:
+        """Return the parts (a, p, c) of some ``centres`` of the neighbours' slopes that stem from the rank's rows."""
+        models = self.add_level(centres)
+        if self._has_classes:
             # A local model of classes may separate its rows, and then has no curvature by which to scale a step.
-            return _ECHO * self._around_zero.fit_residuals(model)
-        return (_ECHO + _ECHO_GROWTH * min(leverage, 1.0) ** 2) * self.around_local.fit_residuals(model)
+            return _ECHO * self._around_zero.fit_residuals(models)
+        return (_ECHO + _ECHO_GROWTH * min(leverage, 1.0) ** 2) * self.around_local.fit_residuals(models)
+
+    @cached_property
+    def _has_classes(self) -> bool:
+        if self.task.has_noise:
+            return False
+        return cast(Observations, self.task._observations(keeps_sparse=True)).family in ("bernoulli", "categorical")
 
     @cached_property
     def _around_zero(self) -> Quadratic:
@@ -98,7 +105,7 @@ class OwnRows:
         (shares,), _ = normalise(log_prior + np.array([alone_evidence, related.log_evidence]))
         model = local_model + shares[1] * (related.model - local_model)
         if task.intercepts:
-            offset = np.median(geometry.compute_levels(models), axis=0) - geometry.compute_levels(model)
+            offset = _compute_median(geometry.compute_levels(models)) - geometry.compute_levels(model)
             noise_var = self.error if self._lacks_residuals else shares @ [self.alone.noise_var, related.noise_var]
             around_model = self.around_local if task.has_noise else Quadratic(task, geometry, model)
             # Rows of classes and counts have other levels under other slopes, so only a related task shares its level.
@@ -106,6 +113,13 @@ class OwnRows:
             model[-task.intercepts :] += sharing * around_model.share_level(offset, noise_var)
         limited = limit_move(local_model, model, stake * self.error, geometry.measure)
         return limited if np.isfinite(limited).all() else local_model
+
+
+def _compute_median(levels: Mat) -> Vec:
+    """Return the median (c,) of ``levels`` (k, c); for so few numbers, ``np.median`` takes several times as long."""
+    ascending = np.sort(levels, axis=0)
+    median: Vec = (ascending[(len(levels) - 1) // 2] + ascending[len(levels) // 2]) / 2
+    return median
 
 
 def examine_own_rows(task: Likelihood, local: LocalFit, neighbours: int) -> OwnRows | None:

@@ -30,6 +30,8 @@ _HALVINGS = 3
 _SETTLED = 0.3
 """A change of the log evidence below which no further step is taken."""
 _TINY = 1e-300
+_MOST_COMPARED = 2**12
+"""The most slopes, over all means, that are compared at once. Each needs memory for all ``RATIOS``."""
 
 
 class Posterior(NamedTuple):
@@ -42,6 +44,17 @@ class Posterior(NamedTuple):
     """That of a row of mean weight; 1 for classes and counts."""
     uncertainty: float
     """The posterior variance of a new row's scores."""
+
+
+class _PosteriorGrid(NamedTuple):
+    """The posterior under each prior, for a means and r ratios."""
+
+    moves: Block
+    """(a, r, p c) From the model of the expansion to the posterior mean, in the eigenbasis."""
+    log_weights: Mat
+    """(a, r) The log evidence plus the logarithm of the prior probability."""
+    noise_vars: Mat
+    """(a, r)"""
 
 
 class Quadratic:
@@ -67,11 +80,17 @@ class Quadratic:
         self._level_gradient = level_gradient @ score_axes
         self.level_values: Vec = curvature.level / self._unit * score_values
         """(c,) The eigenvalues of the curvature along the level."""
+        ratios = RATIOS if task.has_noise else RATIOS[:_RATIOS_WITHOUT_NOISE]
+        self._variances = ratios[:, None] / geometry.total_variance
 
     def _rotate(self, slopes: Block) -> Mat:
         """Return the coordinates (..., p c) in the eigenbasis of standardised ``slopes`` (..., p, c)."""
         rotated: Block = _multiply(self._feature_axes.T, slopes) @ self._score_axes
         return rotated.reshape(*slopes.shape[:-2], -1)
+
+    def _compute_offsets(self, slopes: Block) -> Mat:
+        """Return the coordinates (..., p c) of the moves from the model of the expansion to ``slopes`` (..., p, c)."""
+        return self._rotate((slopes - self._geometry.get_slopes(self._model)) * self._geometry.scales[:, None])
 
     def _rotate_gradient(self, gradient: Vec) -> Vec:
         """Return the coordinates (p c,) of a ``gradient`` (d,) by the slopes at a fixed level."""
@@ -84,13 +103,15 @@ class Quadratic:
         by_axis = self._geometry.get_slopes(coordinates) @ self._score_axes.T
         return _multiply(self._feature_axes, by_axis) / self._geometry.scales[:, None]
 
-    def fit_residuals(self, model: Vec) -> Mat:
-        """Return the slopes (p, c) of a moderate ridge regression on what a ``model`` leaves unexplained."""
+    def fit_residuals(self, models: Mat) -> Block:
+        """Return the slopes (k, p, c) of moderate ridge regressions on what ``models`` (k, d) leave unexplained."""
         if not self._values.any():
-            return np.zeros(self._geometry.shape)
-        task = self._task
-        gradient = task.expansion(model).slope if task.has_noise else task._expand_by_rows(model)[0]
-        return self._to_slopes(-self._rotate_gradient(gradient) / (self._values + self._values.mean() / 2))
+            return np.zeros((len(models), *self._geometry.shape))
+        if self._task.has_noise:  # The expansion is exact, so the rows need not be read again.
+            gradients = self._gradient + self._values * self._compute_offsets(self._geometry.get_slopes(models))
+        else:
+            gradients = np.array([self._rotate_gradient(self._task._expand_by_rows(model)[0]) for model in models])
+        return self._to_slopes(-gradients / (self._values + self._values.mean() / 2))
 
     def average(self, means: Block, prior: Mat) -> Posterior:
         """Average over slopes around each of the ``means`` (a, p, c); ``prior`` (a, r) weights these and ``RATIOS``."""
@@ -106,17 +127,24 @@ class Quadratic:
 
     def compare(self, means: Block, prior: Mat) -> Vec:
         """Return the log evidence (a,) of each of the ``means`` (a, p, c) by itself, from this expansion alone."""
-        pairs = zip(means[:, None], prior[:, None], strict=True)
-        return np.array([self._average_once(mean, weights).log_evidence for mean, weights in pairs])
+        count = max(_MOST_COMPARED // len(self._values), 1)
+        chunks = [slice(start, start + count) for start in range(0, len(means), count)]
+        log_weights = np.concatenate([self._solve_grid(means[chunk], prior[chunk]).log_weights for chunk in chunks])
+        return normalise(log_weights)[1]
 
     def _average_once(self, means: Block, prior: Mat) -> Posterior:
-        geometry = self._geometry
-        has_noise = self._task.has_noise
-        ratios = RATIOS if has_noise else RATIOS[:_RATIOS_WITHOUT_NOISE]
-        variances = ratios[:, None] / geometry.total_variance
-        offsets = self._rotate((means - geometry.get_slopes(self._model)) * geometry.scales[:, None])[:, None]
+        moves, log_weights, noise_vars = self._solve_grid(means, prior)
+        (weights,), (log_evidence,) = normalise(log_weights.reshape(1, -1))
+        new_variances = self._geometry.new_variances.repeat(self._geometry.shape[1])
+        uncertainties = noise_vars * (self._variances / (1 + self._variances * self._values) @ new_variances)
+        model = self._apply(weights @ moves.reshape(len(weights), -1))
+        return Posterior(model, log_evidence, weights @ noise_vars.ravel(), weights @ uncertainties.ravel())
+
+    def _solve_grid(self, means: Block, prior: Mat) -> _PosteriorGrid:
+        variances = self._variances
+        offsets = self._compute_offsets(means)[:, None]
         moves, changes, penalties, volumes = _solve(self._values, self._gradient, offsets, variances)
-        if has_noise:
+        if self._task.has_noise:
             squares = np.maximum(2 * self._misfit + changes, CANCELLATION * self._misfit) + penalties + _TINY
             deviances = self._dof * np.log(squares)
             noise_vars = squares / max(self._dof, 1)
@@ -126,12 +154,7 @@ class Quadratic:
                 self._backtrack(moves, misfits, penalties, offsets[:, 0], variances[:, 0])
             deviances = 2 * np.fmin(misfits, 1 / _TINY) + penalties + np.log1p(LEVEL_VAR * self.level_values).sum()
             noise_vars = np.ones_like(deviances)
-        log_weights = np.log(prior[:, : len(ratios)]) - (deviances + volumes) / 2
-        (weights,), (log_evidence,) = normalise(log_weights.reshape(1, -1))
-        new_variances = np.repeat(geometry.new_variances, geometry.shape[1])
-        uncertainties = noise_vars * (variances / (1 + variances * self._values) @ new_variances)
-        model = self._apply(weights @ moves.reshape(len(weights), -1))
-        return Posterior(model, log_evidence, weights @ noise_vars.ravel(), weights @ uncertainties.ravel())
+        return _PosteriorGrid(moves, np.log(prior[:, : len(variances)]) - (deviances + volumes) / 2, noise_vars)
 
     def _backtrack(self, moves: Block, misfits: Mat, penalties: Mat, offsets: Mat, variances: Vec) -> None:
         """Halve in place the ``moves`` (a, r, p c) that lower their posterior density, and renew their two costs."""
@@ -149,7 +172,7 @@ class Quadratic:
         """Return the posterior mean (c,) of a change of the level, if that of the neighbours lies at ``offset``."""
         axes = self._score_axes
         variances = _LEVEL_VARIANCES[:, None]
-        offsets = np.tile(offset @ axes, (len(variances), 1))
+        offsets = (offset @ axes)[None].repeat(len(variances), axis=0)
         offsets[-1] = 0  # A level of its own does not depend on the neighbours, so it prevails if theirs is remote.
         moves, changes, penalties, volumes = _solve(self.level_values, self._level_gradient, offsets, variances)
         deviances = changes + penalties
@@ -158,7 +181,7 @@ class Quadratic:
             deviances = (dof + 1) * np.log(dof * noise_var + np.maximum(deviances, 0))
         else:
             shifts = np.pad(moves @ axes.T, ((0, 0), (len(self._values), 0)))
-            deviances = 2 * np.fmin([self._task.misfit(self._model + shift) for shift in shifts], 1 / _TINY) + penalties
+            deviances = 2 * np.fmin(self._task._compute_misfits(self._model + shifts), 1 / _TINY) + penalties
         (weights,), _ = normalise((np.log(_LEVEL_PRIOR) - (deviances + volumes) / 2)[None])
         change: Vec = axes @ (weights[:-1] @ moves[:-1])
         return change
@@ -176,7 +199,8 @@ class Quadratic:
 
 def _multiply(matrix: Mat, blocks: Block) -> Block:
     """Return ``matrix @ blocks``, (..., p, c), as one product, which is much faster than one for each block."""
-    return np.moveaxis(np.tensordot(matrix, blocks, (1, -2)), 0, -2)
+    columns = blocks.mT
+    return (columns.reshape(-1, len(matrix)) @ matrix.T).reshape(columns.shape).mT
 
 
 def _solve(values: Vec, gradient: Vec, offsets: Block, variances: Mat) -> tuple[Block, Mat, Mat, Vec]:
@@ -187,5 +211,5 @@ def _solve(values: Vec, gradient: Vec, offsets: Block, variances: Mat) -> tuple[
     stretches = 1 + variances * values
     moves = (offsets - variances * gradient) / stretches
     changes = np.vecdot(2 * gradient + values * moves, moves)
-    penalties = (variances * np.square((gradient + values * offsets) / stretches)).sum(axis=-1)
+    penalties = np.vecdot(np.square(gradient + values * offsets), variances / np.square(stretches))
     return moves, changes, penalties, np.log(stretches).sum(axis=-1)
