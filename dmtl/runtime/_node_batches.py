@@ -43,7 +43,16 @@ from dmtl.runtime._similar_nodes import group_similar
 if TYPE_CHECKING:
     from dmtl.core._batched.node import BatchedNode
 
-__all__ = ["BatchStates", "NodeBatch", "States", "form_batches", "of_all", "round_of", "start_nodes"]
+__all__ = [
+    "BatchStates",
+    "NodeBatch",
+    "States",
+    "form_batches",
+    "list_model_arrays",
+    "of_all",
+    "round_of",
+    "start_nodes",
+]
 
 T = TypeVar("T")
 
@@ -279,6 +288,16 @@ def start_nodes(nodes: Sequence[Node]) -> Sequence[NodeState]:
 def round_of(states: Sequence[NodeState]) -> int:
     """Return the number of completed rounds, without taking batched states apart."""
     return states.round if isinstance(states, States) else states[0].view.round
+
+
+def list_model_arrays(states: Sequence[NodeState]) -> list[Any]:
+    """Return the arrays that hold all models, without taking batched states apart."""
+    if not isinstance(states, States):
+        return [state.x for state in states]
+    arrays = [state.x for state in states.single.values()]
+    for batch in states.batched:
+        arrays += [batch.together.x] if batch.together else [state.x for state in batch.separate]
+    return arrays
 
 
 def of_all(function: Callable[[Node, NodeState], T], nodes: Sequence[Node], states: Sequence[NodeState]) -> list[T]:

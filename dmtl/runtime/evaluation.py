@@ -8,7 +8,7 @@ from operator import is_
 from typing import TypeVar
 
 from dmtl.core.node import Node, NodeState
-from dmtl.runtime._node_batches import of_all, round_of
+from dmtl.runtime._node_batches import list_model_arrays, of_all, round_of
 
 __all__ = ["Evaluation"]
 
@@ -30,7 +30,7 @@ class Evaluation:
 
     def reuse(self, earlier: Evaluation | None) -> None:
         """Take the numbers that an earlier evaluation has computed, if it had the very same nodes and models."""
-        self._models = [state.x for state in self.states]  # A driver may change its list of states later.
+        self._models = list_model_arrays(self.states)  # A driver may change its list of states later.
         if earlier and self.nodes is earlier.nodes and all(map(is_, self._models, earlier._models)):
             vars(self).update({name: vars(earlier)[name] for name in ("losses", "numbers") if name in vars(earlier)})
 

@@ -40,8 +40,6 @@ _VOTERS = 40
 
 def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
     """Return the plan of a run; raise CompatibilityError if it asks for sealed records and cannot have them."""
-    from dmtl.algorithms._auto.wide._sealed import Sealed
-
     plan = draft.assemble(method)
     if not method.sealed:
         if method.trust_majority or true_format(plan.config) < FIRST_FORMAT_WITH_TRUST:
@@ -60,6 +58,8 @@ def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
             f"with more features than that. Here a task has {task.dim:,} parameters and {rows:,} rows. Give fewer, or "
             + advise("algorithm", "network-lasso", "use {}.")
         )
+    from dmtl.algorithms._auto.wide._sealed import Sealed
+
     seals = (FormerSeals if true_format(plan.config) < FIRST_FORMAT_WITH_TRUST else Seals)("empirical-bayes")
     return vary(plan, algorithm=Sealed.for_task(method, seals, task, bool(plan.config.shared_rows)), setup=_seal)
 

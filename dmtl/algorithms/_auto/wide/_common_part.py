@@ -111,7 +111,9 @@ def compute_trust(squares: Vec, median_square: float, frame: Frame) -> Vec:
 
 def dual_step(duals: Block, differences: Block, trust: Vec, common: Block, frame: Frame) -> Block:
     """Return the next duals (k, F, 1 + r, d), each within its ball times the ``trust`` (k,)."""
-    duals = (1 - DUAL_DECAY) * duals + DUAL_STEP * differences
+    # Until the projection the duals are in units of the step size, which saves a pass over these large arrays.
+    duals = (1 - DUAL_DECAY) / DUAL_STEP * duals
+    duals += differences
     squares = np.vecdot(duals, duals)
     directions = common.shape[1] - 1
     if directions:
@@ -120,7 +122,7 @@ def dual_step(duals: Block, differences: Block, trust: Vec, common: Block, frame
         span_squares = frame.gradient**2 / directions * np.vecdot(in_span, in_span)
         squares[..., 1:] = (squares[..., 1:] + span_squares) / DIRECTION_FACTOR**2
     radii = (FORCE * frame.gradient * trust)[:, None, None]
-    duals *= (radii / np.maximum(np.sqrt(squares), radii + ROUNDING))[..., None]
+    duals *= (radii / np.maximum(np.sqrt(squares), (radii + ROUNDING) / DUAL_STEP))[..., None]
     return duals
 
 
@@ -130,23 +132,26 @@ def primal_step(common: Block, mean_slopes: Mat, duals: Block, fold: int, frame:
     In its own ``fold`` a rank has no rows, and only follows its neighbours.
     """
     folds, rows, _ = common.shape
-    directions = common[:, 1:]
     curved = common * frame.curvature
+    curved[:, 0] -= frame.pull
     # The posterior of the task's coefficients. With their moments its likelihood is quadratic in the common part.
     moments = np.zeros((folds, rows, rows), like=common)
-    moments[:, 1:, 1:] = np.linalg.inv(directions @ curved[:, 1:].mT + np.eye(rows - 1))
-    coefficients = moments[:, :, 1:] @ (directions @ (frame.pull - curved[:, 0])[..., None])
+    products = common[:, 1:] @ curved.mT
+    moments[:, 1:, 1:] = np.linalg.inv(products[..., 1:] + np.eye(rows - 1))
+    coefficients = -moments[:, :, 1:] @ products[..., :1]
     coefficients[:, 0] = 1
     moments += coefficients * coefficients.mT
     moments[fold] = 0
-    coefficients[fold] = 0
-    gradient = moments @ curved - coefficients * frame.pull + duals.sum(axis=0) / len(duals)
     # Directions that a few ranks have fitted to their own rows would leave the mean nothing to learn.
-    gradient[:, 0] += frame.ridge * mean_slopes - (1 - frame.worth) * (moments[:, :1, 1:] @ curved[:, 1:])[:, 0]
     moments[:, 0, 1:] *= frame.worth
+    # Products of matrices stand for the mean and the outer products below, because they are several times faster.
+    gradient = (np.full(len(duals), 1 / len(duals)) @ duals.reshape(len(duals), -1)).reshape(common.shape)
+    gradient += moments @ curved
+    gradient[:, 0] += frame.ridge * mean_slopes
     moments[:, 1:, 0] *= frame.worth
     values, vectors = np.linalg.eigh(moments)
-    step: Block = vectors @ (
-        vectors.mT @ gradient / (-2 * DUAL_STEP - frame.ridge - values[..., None] * frame.curvature)
-    )
+    factors = np.stack((values, np.ones_like(values)), axis=-1)
+    rotated = vectors.mT @ gradient
+    rotated /= factors @ np.stack((frame.curvature, 2 * DUAL_STEP + frame.ridge))
+    step: Block = -vectors @ rotated
     return step

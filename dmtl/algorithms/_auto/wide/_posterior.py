@@ -65,12 +65,20 @@ class Spectrum(NamedTuple):
 
     def to_eigenbasis(self, models: Mat) -> Mat:
         """Return the coordinates (..., d) of ``models`` (..., d)."""
+        if self._has_many_vectors(models):
+            return _rotate(models, self.features / self.scale[:: len(self.scores), None], self.scores)
         return _rotate(models / self.scale, self.features, self.scores)
 
     def from_eigenbasis(self, coordinates: Mat) -> Mat:
         """Return the models (..., d) with these ``coordinates`` (..., d)."""
+        if self._has_many_vectors(coordinates):
+            return _rotate(coordinates, self.features.T * self.scale[:: len(self.scores)], self.scores.T.copy())
         models: Mat = _rotate(coordinates, self.features.T, self.scores.T) * self.scale
         return models
+
+    def _has_many_vectors(self, vectors: Mat) -> bool:
+        """Return whether it is less work to scale the eigenvectors of the features than these ``vectors``."""
+        return vectors.size > self.features.size
 
     @property
     def information(self) -> Vec:
@@ -121,8 +129,10 @@ class _PosteriorGrid(NamedTuple):
     """(a, g)"""
     coefficients: Mat
     """(a, g, p) of the prior's basis"""
-    shifts: Mat
-    """(a, g, d) from the prior mean to the posterior mean"""
+    shrinkage: Mat
+    """(a, d) the factors by which the rows shrink a combination of that basis"""
+    isotropic_shifts: Mat
+    """(a, d) from the prior mean to the posterior mean, apart from that shrunk combination"""
 
 
 def _solve_grid(spectrum: Spectrum, priors: _PriorGrid, task: Likelihood, typical_noise_var: float) -> _PosteriorGrid:
@@ -143,12 +153,12 @@ def _solve_grid(spectrum: Spectrum, priors: _PriorGrid, task: Likelihood, typica
     coefficients = np.linalg.solve(system, (priors.variances * projections)[..., None])[..., 0]
     squares = squares[:, None] - (coefficients * projections).sum(axis=2)
     log_determinant = np.linalg.slogdet(system).logabsdet - np.log(shrinkage).sum(axis=1, keepdims=True)
-    shifts = (factors * descent)[:, None] + (coefficients @ basis) * shrinkage[:, None]
+    means = coefficients, shrinkage, factors * descent
     if not task.has_noise:
-        return _PosteriorGrid(-(log_determinant + squares) / 2, np.ones_like(squares), coefficients, shifts)
+        return _PosteriorGrid(-(log_determinant + squares) / 2, np.ones_like(squares), *means)
     rows = task.training_rows + NOISE_ROWS
     noise_var = (np.maximum(squares, 0) + NOISE_ROWS * typical_noise_var) / rows + TINY
-    return _PosteriorGrid(-(log_determinant + rows * np.log(noise_var)) / 2, noise_var, coefficients, shifts)
+    return _PosteriorGrid(-(log_determinant + rows * np.log(noise_var)) / 2, noise_var, *means)
 
 
 def average_posteriors(
@@ -182,7 +192,9 @@ def average_posteriors(
         log_direction_var=hyper.log_direction_var + number(weights.sum(axis=0) @ _DIRECTION_GRID),
         mean_scale=hyper.mean_scale + number(np.vdot(weights, grid.coefficients[..., intercepts])) / noise_deviation,
     )
-    model = mean + spectrum.from_eigenbasis(np.tensordot(weights, grid.shifts, 2))
+    combinations = (weights[:, None] @ grid.coefficients)[:, 0] @ rotated[1:]
+    shift = weights.sum(axis=1) @ grid.isotropic_shifts + (grid.shrinkage * combinations).sum(axis=0)
+    model = mean + spectrum.from_eigenbasis(shift)
     return Posterior(model, number(log_posterior.max()) + log(total), number(np.vdot(weights, grid.noise_var)), vote)
 
 

@@ -142,6 +142,7 @@ class EmpiricalBayes(Algorithm[State]):
     planned_rounds: ClassVar[int] = ROUNDS
     least_rounds: ClassVar[int] = ROUNDS
     self_contained: ClassVar[bool] = True
+    _keeps_model: ClassVar[bool] = True
     _personalises: ClassVar[bool] = True
     _absorbs_task_level_effects: ClassVar[bool] = True
 
@@ -233,8 +234,9 @@ class EmpiricalBayes(Algorithm[State]):
             return state
         task = cast(Likelihood, task)
         differences, votes = _unpack(state, inbox.messages)
-        valid = inbox.valid & validate_votes(votes)
-        mix.reject(inbox.valid & ~valid)
+        is_bounded = inbox.valid
+        valid = is_bounded & validate_votes(votes)
+        mix.reject(is_bounded & ~valid)
         screen_trust = (mix.trust() * valid).astype(np.float64)
         if not state.round:
             accepted = screen_trust > 0
@@ -322,7 +324,7 @@ def _lower_median(values: Vec) -> float:
 def _adopt_hyperparameters(state: State, hyper: Hyperparameters, task: Likelihood) -> State:
     """Begin a stage: expand the likelihood at the present model, and convert the duals to the new frame."""
     hyper = each(clip_hyperparameters, hyper, Hyperparameters(*state.own), task.dim, task.has_noise)
-    duals = state.spectrum.from_eigenbasis(state.duals / state.frame.stretch)
+    duals = state.spectrum.from_eigenbasis(state.duals * (1 / state.frame.stretch))
     spectrum = Spectrum.expand(task, state.x.astype(np.float64), hyper)
     frame = Frame.build(spectrum, hyper, len(duals))
     state = state._replace(relation=np.array(hyper, like=state.x), spectrum=spectrum, frame=frame)
@@ -346,10 +348,11 @@ def _update_common_part(
     # The dual of a missing message fades: a single lost one must not erase it.
     duals = dual_step(state.duals, differences, np.where(arrived, trust, 1.0), common_in_frame, frame)
     step_in_frame = primal_step(common_in_frame, extended[:, -1], duals, fold, frame)
-    step = state.spectrum.from_eigenbasis(step_in_frame / frame.stretch)
+    step_in_frame *= 1 / frame.stretch
+    step = state.spectrum.from_eigenbasis(step_in_frame)
     step[:, 1:, slopes:] = 0
     common = state.common + step
-    extrapolated = (common + step).astype(state.x.dtype)
+    extrapolated = np.add(common, step, out=step).astype(state.x.dtype, copy=False)
     return state._replace(round=state.round + 1, common=common, ahead=extrapolated, duals=duals, trust=trust)
 
 
