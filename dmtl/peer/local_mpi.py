@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 from dmtl.core.errors import ConfigError, TransportError
 from dmtl.data.optional import optional_module
-from dmtl.runtime.mpi.local_job import command, environment
+from dmtl.runtime.mpi.local_job import command, environment, share_cores
 from dmtl.runtime.mpi.world import launcher as launched
 
 __all__ = ["launch"]
@@ -74,7 +74,7 @@ def launch(train: Callable[[], R], ranks: int = 8, timeout: float | None = None)
         raise ConfigError("this process is an MPI rank already. Call the function itself.")
     with tempfile.TemporaryDirectory(prefix="dmtl-") as folder:
         Path(folder, TASK).write_bytes(cloudpickle.dumps(train))
-        code = _run_and_print(command(ranks, ["-m", "dmtl.peer.worker", folder]), timeout)
+        code = _run_and_print(command(ranks, ["-m", "dmtl.peer.worker", folder]), ranks, timeout)
         outcomes = [_read_result(Path(folder, str(rank))) for rank in range(ranks)]
     for rank, (error, _) in enumerate(outcomes):
         if error is not None:
@@ -85,12 +85,17 @@ def launch(train: Callable[[], R], ranks: int = 8, timeout: float | None = None)
     return [result[0] for _, result in outcomes if result is not None]
 
 
-def _run_and_print(job: list[str], timeout: float | None) -> int:
+def _run_and_print(job: list[str], ranks: int, timeout: float | None) -> int:
     """Run a command, and print what it says: a notebook shows nothing else."""
     with tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace") as output:
         try:
             process = subprocess.run(
-                job, stdout=output, stderr=subprocess.STDOUT, env=environment(), timeout=timeout, check=False
+                job,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                env=environment() | share_cores(ranks),
+                timeout=timeout,
+                check=False,
             )
         except subprocess.TimeoutExpired:
             raise TransportError(f"the ranks took more than {timeout:g} s. Give a longer timeout.") from None

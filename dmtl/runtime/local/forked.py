@@ -3,13 +3,16 @@
 Theory of operation
 -------------------
 The parent plans the run and forks. Every process then makes the nodes of its ranks (``groups``), writes their events
-and states, and plays their rounds. Messages between processes are written into memory that both share; one byte over a
-socket says that they are there. There are two rooms for each direction, used in turn: a process can be one round ahead
-of its neighbour at most, because it waits for that byte in every round.
+and states, and plays their rounds. Messages between processes are written into shared memory, and a barrier says that
+they are there. There are two rooms for each direction, used in turn: a process can be one round ahead of its neighbour
+at most, because it waits at the barrier in every round.
+
+The barrier spans each connected group of processes. Its first member has a socket to each of the others, and exchanges
+one byte with each in a round. So the open files grow with the number of processes, and not with that of their pairs.
 
 A signal reaches the parent. It chooses a round that no process can have passed, and the others read it from shared
-memory. A process that fails closes its sockets, its neighbours notice that and end too, and the parent raises the error
-of the first that failed.
+memory. A process that fails closes its sockets, the others of its group notice that and end too, and the parent raises
+the error of the first that failed.
 """
 
 from __future__ import annotations
@@ -19,9 +22,8 @@ import pickle
 import signal
 import sys
 import warnings
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from itertools import combinations
 from math import prod
 from mmap import mmap
 from multiprocessing.connection import Connection, Pipe
@@ -34,9 +36,11 @@ from dmtl.core.errors import TransportError
 from dmtl.core.loop import Stop
 from dmtl.core.node import Node
 from dmtl.core.types import Block, Inbox, Outbox
+from dmtl.data.sparse import arrays
 from dmtl.experiment._defence.twin_plan import needs_twin
 from dmtl.experiment.plan import Plan
 from dmtl.runtime._frames import measure_frame, trim_message
+from dmtl.runtime._resources import count_cores, count_threads, limit_processes, measure_resident_memory
 from dmtl.runtime.abilities import ONE_PROCESS, Way
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.groups import Group, Places, TwinExchange, places_of
@@ -46,16 +50,27 @@ __all__ = ["Fork", "Forked", "SharedExchange", "SharedStop", "fork", "processes_
 
 T = TypeVar("T")
 MANY = 256
-"""simulated ranks from which on all cores are used"""
+"""simulated ranks from which on several cores are used"""
+_FEWEST_RANKS = 16
+"""The fewest ranks of a process, so that they can still take their steps as a batch."""
+_FILES = 5
+"""The parent opens a pipe for each process, and a pair of sockets each for the run and its silent twin."""
+_LINK_BYTES = 200
+"""Each process sorts all links of the graph to find its own."""
 
 
 def processes_for(plan: Plan) -> int:
-    """Return the number of processes for a simulation: as many as there are cores if there are many ranks."""
+    """Return the number of processes for a simulation: with many ranks, as many as the machine has room for."""
     if plan.topology.size < MANY or plan.config.asynchronous or plan.conditions.timed or plan.task.uses_device:
         return 1
     if plan.setup:  # Its ranks share their work within a process, and each process would repeat it.
         return 1
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") and hasattr(os, "fork") else 1
+    if not (hasattr(os, "sched_getaffinity") and hasattr(os, "fork")):
+        return 1
+    wanted = min(count_cores() // count_threads(), plan.topology.size // _FEWEST_RANKS)
+    # A process may come to copy all pages of its parent except the rows, which it only reads.
+    copied_bytes = measure_resident_memory() - sum(array.nbytes for array in arrays(plan.pool.x))
+    return limit_processes(wanted, _FILES, copied_bytes + _LINK_BYTES * len(plan.topology.mixing.links.source))
 
 
 class Forked(Backend):
@@ -177,13 +192,25 @@ class Fork:
         pairs, counts = np.unique(slots[:, :2], axis=0, return_counts=True)
         # This equals ``Group.message_shape``.
         size = measure_frame(int(counts.max(initial=0)) * prod(shape) * dtype.itemsize, dtype)[1] if prod(shape) else 0
-        length = max(1, 2 * size * dtype.itemsize)
+        numbers = len(pairs) * 2 * size
+        memory = mmap(-1, max(1, numbers * dtype.itemsize))  # Linux allows too few mappings for one for each pair.
+        rooms = np.frombuffer(memory, dtype, numbers).reshape(len(pairs), 2, 1, size)
         self.rooms: dict[tuple[int, int], Block] = {
-            (int(of), int(to)): np.frombuffer(mmap(-1, length), dtype, 2 * size).reshape(2, 1, size) for of, to in pairs
+            (source, target): room for (source, target), room in zip(pairs.tolist(), rooms, strict=True)
         }
         """(from, to) -> (2, 1, numbers), one message in each"""
-        near = {(min(of, to), max(of, to)) for of, to in self.rooms}
-        self.sockets = {pair: socketpair() for pair in combinations(range(processes), 2) if pair in near}
+        hubs = _find_hubs(processes, self.rooms)
+        self.sockets = {(hub, process): socketpair() for process, hub in enumerate(hubs) if hub != process}
+
+
+def _find_hubs(processes: int, pairs: Iterable[tuple[int, int]]) -> list[int]:
+    """Return for each process the first one of its connected group. Separate groups may end in different rounds."""
+    hubs = list(range(processes))
+    for pair in pairs:
+        low, high = sorted(hubs[process] for process in pair)
+        if low != high:
+            hubs = [low if hub == high else hub for hub in hubs]
+    return hubs
 
 
 class SharedExchange(TwinExchange):
@@ -204,29 +231,39 @@ class SharedExchange(TwinExchange):
                     end.close()
 
     def send(self, outbox: Outbox) -> None:
-        """Write this round's messages, and tell all neighbours."""
+        """Write this round's messages."""
         assert outbox.edges is not None
         for message, target in zip(outbox.edges, self._view.targets, strict=True):
             used = trim_message(message)
             self._rooms[self._view.rank, target][self._turn, 0, : len(used)] = used
-        for neighbour in self._sockets.values():
-            with suppress(OSError):  # ``receive`` finds out
-                neighbour.send(bytes([self.has_run_ended]))
 
     def receive(self) -> Inbox:
         """Wait for all neighbours, and return their messages."""
-        for neighbour, end in self._sockets.items():
-            try:
-                there = end.recv(1)
-            except OSError:
-                there = b""
-            if there != bytes([self.has_run_ended]):
-                raise TransportError(f"process {neighbour} of the simulation has ended.")
+        partners = list(self._sockets)
+        # A partner may pass once all others have arrived, so the last one need not wait for an answer.
+        self._wait_for(partners[:-1])
+        self._notify(partners[-1:])
+        self._wait_for(partners[-1:])
+        self._notify(partners[:-1])
         for row, source in enumerate(self._view.sources):
             used = trim_message(self._rooms[source, self._view.rank][self._turn])
             self._mailbox.received[row, 0, : len(used)] = used
         self._turn ^= 1
         return self._mailbox.open()
+
+    def _notify(self, processes: Iterable[int]) -> None:
+        for process in processes:
+            with suppress(OSError):  # The next wait for that process fails.
+                self._sockets[process].send(bytes([self.has_run_ended]))
+
+    def _wait_for(self, processes: Iterable[int]) -> None:
+        for process in processes:
+            try:
+                answer = self._sockets[process].recv(1)
+            except OSError:
+                answer = b""
+            if answer != bytes([self.has_run_ended]):
+                raise TransportError(f"process {process} of the simulation has ended.")
 
     def close(self) -> None:
         """Close all sockets."""
@@ -247,10 +284,17 @@ def fork(processes: int, work: Callable[[int], T]) -> T:
     sys.stderr.flush()
     children: dict[int, Connection] = {}
     for process in range(1, processes):
-        ours, theirs = Pipe(duplex=False)
-        with warnings.catch_warnings():  # The other threads of this process, if any, do not touch the simulation.
-            warnings.simplefilter("ignore", DeprecationWarning)
-            child = os.fork()
+        try:
+            ours, theirs = Pipe(duplex=False)
+            with warnings.catch_warnings():  # The other threads of this process, if any, do not touch the simulation.
+                warnings.simplefilter("ignore", DeprecationWarning)
+                child = os.fork()
+        except OSError as error:
+            _kill(children)
+            raise TransportError(
+                f"the system allows only {process} of the simulation's {processes} processes: {error.strerror}. "
+                "Raise its limit, or restrict dmtl to fewer cores with taskset."
+            ) from error
         if not child:
             _child(process, work, theirs)
         theirs.close()
@@ -261,13 +305,17 @@ def fork(processes: int, work: Callable[[int], T]) -> T:
         _collect(children)
         raise
     except BaseException:
-        for child in children:
-            os.kill(child, signal.SIGKILL)
-        for child in children:
-            os.waitpid(child, 0)
+        _kill(children)
         raise
     _collect(children)
     return result
+
+
+def _kill(children: Collection[int]) -> None:
+    for child in children:
+        os.kill(child, signal.SIGKILL)
+    for child in children:
+        os.waitpid(child, 0)
 
 
 def _child(process: int, work: Callable[[int], object], parent: Connection) -> None:

@@ -10,9 +10,10 @@ from functools import cache
 from pathlib import Path
 
 from dmtl.core.errors import TransportError
+from dmtl.runtime._resources import count_cores
 from dmtl.runtime.mpi.world import find_mpirun
 
-__all__ = ["command", "environment"]
+__all__ = ["command", "environment", "share_cores"]
 
 _ROOT = {f"{prefix}_ALLOW_RUN_AS_ROOT{suffix}": "1" for prefix in ("OMPI", "PRTE") for suffix in ("", "_CONFIRM")}
 
@@ -32,6 +33,12 @@ def environment() -> dict[str, str]:
     """Return the environment of such a job: the ranks find the modules that this process finds."""
     paths = os.pathsep.join(path for path in sys.path if path)
     return {**os.environ, **(_ROOT if os.getuid() == 0 else {}), "PYTHONPATH": paths}
+
+
+def share_cores(ranks: int) -> dict[str, str]:
+    """Return the variable that keeps each of so many ranks from starting a thread for every core."""
+    chosen = os.environ.get("OMP_NUM_THREADS") or os.environ.get("DMTL_THREADS")
+    return {"OMP_NUM_THREADS": chosen or str(max(1, count_cores() // ranks))}
 
 
 @cache

@@ -11,6 +11,7 @@ import socket
 import sys
 import traceback
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
@@ -38,6 +39,10 @@ __all__ = [
     "without_fabrics",
     "world",
 ]
+
+_SHARED_MEMORY = "/dev/shm"
+_SEGMENT_BYTES = 17 * 2**20
+"""The free space that Open MPI asks for the shared memory of one rank: 16 MiB and a margin."""
 
 _never = False
 """whether the user has asked for the simulator"""
@@ -89,6 +94,23 @@ def without_fabrics(environment: Mapping[str, str] = os.environ) -> dict[str, st
     return {"OMPI_MCA_btl": "^ofi,openib,tcp,uct,usnic"}
 
 
+def _relocate_segments(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
+    """Return the variable that moves Open MPI's shared memory into the job's temporary folder, if /dev/shm is small.
+
+    Ranks could otherwise reach each other by TCP only. Each tells the others where its segment is, so they need not
+    decide alike. A choice of the user stays.
+    """
+    ranks = environment.get("OMPI_COMM_WORLD_LOCAL_SIZE", "")
+    folder = environment.get("PMIX_SERVER_TMPDIR")
+    is_chosen = any(name.startswith(("OMPI_MCA_btl_sm_", "OMPI_MCA_btl_vader_")) for name in environment)
+    if is_chosen or not (folder and ranks.isdecimal()):
+        return {}
+    with suppress(OSError):
+        if shutil.disk_usage(_SHARED_MEMORY).free < min(int(ranks) * _SEGMENT_BYTES, shutil.disk_usage(folder).free):
+            return {"OMPI_MCA_btl_vader_backing_directory": folder}  # Open MPI 4 and 5 both know this name.
+    return {}
+
+
 def has_started() -> bool:
     """Return whether this process is one of several that MPI has connected; imports nothing."""
     module = sys.modules.get("mpi4py.MPI")
@@ -137,7 +159,7 @@ def _load(finalize: bool) -> None:
     """Load MPI and start it, if that has not happened, while the other threads of this process run."""
     import mpi4py
 
-    os.environ.update(without_fabrics())
+    os.environ.update(without_fabrics() | _relocate_segments())
     # mpi4py would start MPI with Python's global lock held, and then nothing could bound the time that this takes.
     if "mpi4py.MPI" not in sys.modules and mpi4py.rc.initialize:
         mpi4py.rc.initialize = False

@@ -1,0 +1,81 @@
+"""How many processes this machine has room for.
+
+A container or a batch job sees all cores and all memory of its node, although its control group may allow only a small
+part of them. The limit of open files does not grow with the node at all.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+from collections.abc import Iterator
+from contextlib import suppress
+from math import ceil
+from pathlib import Path
+
+__all__ = ["count_cores", "count_threads", "limit_processes", "measure_resident_memory"]
+
+_GROUPS = Path("/sys/fs/cgroup")
+_MEMBERSHIP = Path("/proc/self/cgroup")
+_SPARE_FILES = 64
+"""Open files that are left for data, results and libraries."""
+_LEAST_BYTES = 2**27
+"""The memory of a process that has loaded dmtl and a small data set."""
+
+
+def count_cores() -> int:
+    """Return the number of cores that this process may keep busy."""
+    counts = [len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
+    for group in _list_groups("cpu"):
+        match _read_limits(group, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"):
+            case [quota, period]:
+                counts.append(ceil(quota / period))
+    return min(counts)
+
+
+def count_threads() -> int:
+    """Return the number of BLAS threads that the environment gives each process, or else 1."""
+    threads = os.environ.get("OPENBLAS_NUM_THREADS", "")
+    return max(1, int(threads)) if threads.isdecimal() else 1
+
+
+def limit_processes(wanted: int, files_each: int, bytes_each: int) -> int:
+    """Return how many of the ``wanted`` processes fit, at least one. Their parent opens ``files_each`` for each."""
+    counts = [wanted, _find_memory_limit() // max(bytes_each, _LEAST_BYTES)]
+    most_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if most_files != resource.RLIM_INFINITY:
+        counts.append((most_files - _SPARE_FILES) // files_each)
+    return max(1, min(counts))
+
+
+def measure_resident_memory() -> int:
+    """Return the bytes that this process occupies, or 0 if the system does not report them."""
+    with suppress(OSError):
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
+    return 0
+
+
+def _find_memory_limit() -> int:
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    for group in _list_groups("memory"):
+        limits += _read_limits(group, "memory.max", "memory.limit_in_bytes")
+    return min(limits)
+
+
+def _list_groups(controller: str) -> Iterator[Path]:
+    """Yield the folders of this process's control groups and of their ancestors, in both versions of that interface."""
+    with suppress(OSError, ValueError):
+        for line in _MEMBERSHIP.read_text("utf-8").splitlines():
+            _, controllers, name = line.split(":", 2)
+            if not controllers or controller in controllers.split(","):
+                group = Path(name.lstrip("/"))
+                yield from (_GROUPS / controllers / path for path in (group, *group.parents))
+
+
+def _read_limits(group: Path, *names: str) -> list[int]:
+    """Return the positive numbers in those of the files that exist. "max" and -1 stand for no limit."""
+    words = []
+    for name in names:
+        with suppress(OSError):
+            words += (group / name).read_bytes().split()
+    return [int(word) for word in words if word.isdigit() and int(word)]
