@@ -3,21 +3,26 @@
 A partition depends on the targets and groups of all rows, so every process reads the whole source. Afterwards the job
 goes on as if each process had read only its own rows. Until then an array of features keeps the type in which it is
 stored, which for pixels takes an eighth of the memory.
+
+Later comparisons see only the rows that each process has kept, so the whole tables are compared here.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping
 from dataclasses import replace
 
 import numpy as np
 
+from dmtl._inputs.text import list_some
 from dmtl.attacks.omniscient import Omniscient, parts
 from dmtl.core._needs import Sharing
+from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method
-from dmtl.data.collective import ROWS
+from dmtl.data.collective import ROWS, OwnRanks
 from dmtl.data.pool import Poison, Pool
-from dmtl.data.sparse import entries
+from dmtl.data.sparse import arrays, entries
 from dmtl.experiment.config import Config
 from dmtl.experiment.rough import rough_rows
 from dmtl.experiment.specs import make
@@ -26,6 +31,9 @@ from dmtl.experiment.stages.network import Byzantine
 from dmtl.formats.table import FIRST_FORMAT_WITH_TASK_DIGESTS
 
 __all__ = ["keep_own_rows"]
+
+_BLOCK_BYTES = 2**20
+"""An array is hashed in blocks of rows of about this size, because one that is stored by columns must be copied."""
 
 
 def keep_own_rows(data: Rows, config: Config, method: Method, byzantine: Mapping[int, Byzantine]) -> Rows:
@@ -48,12 +56,38 @@ def keep_own_rows(data: Rows, config: Config, method: Method, byzantine: Mapping
             rows[rank] = np.searchsorted(kept, data.rows[rank])
     pool = _widen(pool, data)
     source = make("data", config.data)
-    if not (source.own or source.splits):
+    if source.own or source.splits:
+        _check_same_table(data.pool, own, config)
+    else:
         own.assume(ROWS, "")
         pool = replace(pool, whole_hash=rough_rows(data.pool, data.rows))
     vars(pool)["task_count"] = data.pool.task_count  # Tasks without names cannot be counted from some of the rows.
     own.has_whole_table = True
     return data._replace(pool=pool, rows=rows, local_rows_only=True)
+
+
+def _check_same_table(pool: Pool, own: OwnRanks, config: Config) -> None:
+    """Raise ConfigError unless all processes have read the same rows and columns in the same order; collective."""
+    own_hash = _hash_table(pool)
+    hashes = own.ask("whole table", lambda _: own_hash, str)
+    by_process = dict(zip(own.process.tolist(), hashes, strict=True))
+    if others := sorted(process for process, table_hash in by_process.items() if table_hash != by_process[0]):
+        subject = f"process {others[0]} has" if len(others) == 1 else f"processes {list_some(others, 8)} have"
+        raise ConfigError(
+            f"--data {config.data.get('path') or config.data['name']}: {subject} read other rows or columns than "
+            "process 0. Give each host the same copy of the whole table. Hosts can have their own rows only without "
+            "--partition, and without an attack or poison that uses the rows of other ranks."
+        )
+
+
+def _hash_table(pool: Pool) -> str:
+    labels = pool.labels if pool.task_count > 1 else ()  # A single task may be named after its copy of the file.
+    digest = hashlib.sha256(repr((pool.x.shape, pool.features, labels, pool.kinds)).encode())
+    for array in (*arrays(pool.x), pool.y, pool.task, pool.group, pool.test, pool.weights, pool.exposure):
+        if array is not None:
+            for block in np.array_split(array, 1 + array.nbytes // _BLOCK_BYTES):
+                digest.update(block.tobytes())
+    return digest.hexdigest()
 
 
 def _uses_other_rows(faults: Byzantine) -> bool:
