@@ -29,12 +29,12 @@ from dmtl.cli._schedulers import SCHEDULERS, Job, Scheduler, seconds
 from dmtl.cli._time_limit import RANK, run_until_stopped
 from dmtl.cli.options import reader
 from dmtl.cli.study import count_runs, study_of
-from dmtl.core.errors import CompatibilityError, ConfigError, ResultsError
+from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.partition import MoreTasksError
-from dmtl.experiment.config import Config, digest, load, to_toml
+from dmtl.experiment.config import Config, load, to_toml
 from dmtl.experiment.plan import plan
 from dmtl.network.conditions import ANY_TIME
-from dmtl.results.files import read_config
+from dmtl.results._submission import EXPERIMENT, check_experiment, hash_experiment
 from dmtl.results.folder import run_folder, writing
 from dmtl.results.signature import names_code
 from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, check
@@ -70,6 +70,8 @@ else
 fi"""
 _RUN = """\
 out={out}
+# By this hash the job refuses the folder if another experiment has taken it in the meantime.
+export {experiment}
 checkpoints() {{ printf "%s " "$out"/*.*.*.tar; }}
 before=$(checkpoints)
 if [ -e "$out/config.toml" ]; then
@@ -210,11 +212,12 @@ def _script_that_resumes(scheduler: Scheduler, job: Job, config: Config, command
     summary = f'    [ "$1" = fit ] || {job.start(alone=True)} summary "$out"\n'
     body = _RUN.format(
         out=shlex.quote(str(run_folder(config))),
+        experiment=f"{EXPERIMENT}={hash_experiment(config)}",
         command=command,
         # Whoever submits the script has decided on the code that its run names.
         trust=" --trust-code" if names_code(to_toml(config)) else "",
         arguments=shlex.join(arguments),
-        run=run_until_stopped(scheduler, job, f'{job.start(around=RANK)} "$@"', _VARIABLES),
+        run=run_until_stopped(scheduler, job, f'{job.start(around=RANK)} "$@"', (*_VARIABLES, EXPERIMENT)),
         summary=summary if command == "fit" else "",
         again=scheduler.again,
     )
@@ -344,11 +347,7 @@ def _check_resumable(config: Config, processes: int) -> None:
 
 def _check_folder(config: Config) -> None:
     """Raise ResultsError if the job would resume another run."""
-    existing = run_folder(config)
-    if (existing / "config.toml").exists() and digest(load(read_config(existing))) != digest(config):
-        raise ResultsError(
-            f"{existing} has results of another experiment, which the job would resume. Give another --out."
-        )
+    check_experiment(run_folder(config), hash_experiment(config))
 
 
 def _make_head(scheduler: Scheduler, job: Job, about: Sequence[str], resumes: bool, study: bool = False) -> list[str]:

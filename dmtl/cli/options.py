@@ -161,6 +161,7 @@ def reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
     def read() -> dict[str, Any]:
         stored = None
         if resume:
+            from dmtl.results._submission import check_experiment, get_submitted_experiment
             from dmtl.results.checkpoints import saved_settings
 
             stored = {**saved_settings(Path(resume)), "out": resume}
@@ -172,6 +173,8 @@ def reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
         if files:
             typed = [value for key, value in given.items() if key not in ("config", "assignments")]
             check_code(files, [str(value) for value in (*typed, *given.get("assignments", ()))], granted)
+        if resume and (experiment := get_submitted_experiment()):
+            check_experiment(Path(resume), experiment)
         return raw
 
     return read

@@ -29,6 +29,7 @@ from dmtl.formats.durable import make_folder, sync, sync_path
 from dmtl.formats.host_files import remove_old
 from dmtl.formats.settings import resumed
 from dmtl.formats.table import FORMAT
+from dmtl.results._submission import EXPERIMENT
 from dmtl.results.files import read_config
 from dmtl.results.signature import sign
 
@@ -162,7 +163,7 @@ def is_first(folder: Path, name: str) -> bool:
 
 def environment() -> dict[str, Any]:
     """Return what results may depend on beside the configuration: versions, host, MPI library, threads."""
-    job = {key: os.environ[key] for key in ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID") if key in os.environ}
+    job = {key: os.environ[key] for key in ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", EXPERIMENT) if key in os.environ}
     threads = {key: os.environ.get(key, "") for key in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS")}
     process = {"host": socket.gethostname(), "pid": os.getpid()}
     return {**process, **_software(), "mpi": _mpi_library(), "job": job, "threads": threads}
