@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from math import sqrt
-from typing import ClassVar, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
 from dmtl.algorithms.consensus.exact import Averaging
-from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.online._drom_sums import WithSums
-from dmtl.algorithms.online._dual_averaging import DualAveraging, common_vector
+from dmtl.algorithms.online._dual_averaging import common_vector
 from dmtl.algorithms.online._relation import Relation
 from dmtl.core.types import Inbox, Needs, Task, Vec, View
 
@@ -45,14 +44,6 @@ class State(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Exact(WithSums):
     """'drom' with exact averages: one power step after each, in as many rounds as an average takes."""
-
-    learner: DualAveraging
-    info: GraphInfo = field(repr=False)
-    power: int = 1
-    history: int = 0
-    period: int = 1
-
-    restless: ClassVar[bool] = True
 
     @property
     def needs(self) -> Needs:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from math import sqrt
-from typing import ClassVar, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.consensus.tracking import Tracking
 from dmtl.algorithms.online._drom_sums import WithSums
-from dmtl.algorithms.online._dual_averaging import DualAveraging, common_vector
+from dmtl.algorithms.online._dual_averaging import common_vector
 from dmtl.algorithms.online._relation import Relation
 from dmtl.core.types import Inbox, Needs, Task, Vec, View
 
@@ -53,14 +52,7 @@ class Gossip(WithSums):
     ring of 24 diverges.
     """
 
-    learner: DualAveraging
-    info: GraphInfo = field(repr=False)
     rounds: int = 4
-    power: int = 1
-    history: int = 0
-    period: int = 1
-
-    restless: ClassVar[bool] = True
 
     @property
     def needs(self) -> Needs:

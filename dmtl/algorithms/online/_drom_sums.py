@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Mapping
-from typing import Any
+from dataclasses import dataclass, field
+from typing import Any, ClassVar
 
 import numpy as np
 
@@ -17,6 +18,7 @@ from dmtl.core.types import Inbox, Mix, Task, Vec, View
 __all__ = ["WithSums"]
 
 
+@dataclass(frozen=True, slots=True)
 class WithSums(Serving[Any]):
     """'drom' with power steps on sums over all ranks, of a_j v_j and v_j^2, v the direction.
 
@@ -25,11 +27,13 @@ class WithSums(Serving[Any]):
     of the relation.
     """
 
-    __slots__ = ()
-
     learner: DualAveraging
-    info: GraphInfo
-    power: int
+    info: GraphInfo = field(repr=False)
+    power: int = 1
+    history: int = 0
+    period: int = 1
+
+    restless: ClassVar[bool] = True
 
     @abstractmethod
     def receive(self, state: Any, inbox: Inbox, view: View) -> Any:

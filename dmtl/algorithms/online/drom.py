@@ -126,5 +126,5 @@ class DROM(GraphMethod):
         if self.sums == "exact":
             return Exact(learner, info, self.power, self.history, self.period)
         if self.sums == "gossip":
-            return Gossip(learner, info, self.rounds or 4, self.power, self.history, self.period)
+            return Gossip(learner, info, self.power, self.history, self.period, self.rounds or 4)
         return Near(learner, self.power, self.period, self.threshold, self.clip)
