@@ -11,7 +11,7 @@ and no later message can change it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from math import ceil, exp, isfinite, nan
+from math import ceil, inf, isfinite, nan
 
 import msgspec
 import numpy as np
@@ -40,8 +40,10 @@ __all__ = [
     "TRIAL_ROUNDS",
     "agreed_rounds",
     "certifies",
+    "describe_change",
     "describe_unconverged",
-    "measure_descent",
+    "find_trend",
+    "measure_change",
     "needed",
     "parse_stop",
     "unreliable",
@@ -152,27 +154,43 @@ def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]]) -> str:
     ``losses`` has each honest rank's loss at the start, before the last third and at the end. Each rank counts with its
     relative change, so that one with large losses does not hide the others.
     """
-    if (change := abs(_average_change(losses, START))) <= MOVING:
+    if abs(_average_change(losses, START, VOTE)) <= MOVING:
         return ""
-    or_more = " or more" if change >= VOTE else ""
     return (
-        f"the models have {NOT_CONVERGED} after {rounds} rounds: the training losses still changed by "
-        f"{1 - exp(-change):.0%}{or_more} in the last third. Give more, as --rounds {3 * rounds}."
+        f"the models have {NOT_CONVERGED} after {rounds} rounds: the training losses "
+        f"{describe_change(measure_change(losses))} in the last third. Give more, as --rounds {3 * rounds}."
     )
 
 
-def measure_descent(losses: Sequence[Sequence[float]]) -> float:
-    """Return the share by which ``losses``, as above, have still fallen; 0 if they have converged or risen.
+def find_trend(losses: Sequence[Sequence[float]]) -> int:
+    """Return -1 if ``losses``, as above, were still falling, 1 if they were rising, and 0 if they have converged.
 
     Targets with a large level make the first loss hundreds of times the last, and ``START`` of it would hide a slow
-    descent. So a loss counts as vanished only if its root is below that share of the first root.
+    descent. So a loss counts as vanished only if its root is below that share of the first root. The change of each
+    rank is clipped, so that one among many cannot decide alone.
     """
-    change = _average_change(losses, START**2)
-    return 1 - exp(change) if change < -MOVING else 0.0
+    change = _average_change(losses, START**2, VOTE)
+    return int(np.sign(change)) if abs(change) > MOVING else 0
 
 
-def _average_change(losses: Sequence[Sequence[float]], floor: float) -> float:
-    changes = [vote(curve[-1] + floor * curve[0], curve[-2] + floor * curve[0]) for curve in losses]
+def measure_change(losses: Sequence[Sequence[float]]) -> float:
+    """Return the relative change of ``losses`` in the last third that runs and reports state: -0.75 for a quarter left.
+
+    It comes from the geometric mean of the ranks' ratios, which are not clipped. Vanished losses count as constant.
+    """
+    with np.errstate(over="ignore"):
+        return float(np.expm1(_average_change(losses, START**2, inf)))
+
+
+def describe_change(change: float) -> str:
+    """Put a result of `measure_change` into words, such as 'fell by 75%'."""
+    if change < -0.99:
+        return "fell by more than 99%"
+    return f"{'fell' if change < 0 else 'rose'} by {abs(change):.0%}"
+
+
+def _average_change(losses: Sequence[Sequence[float]], floor: float, limit: float) -> float:
+    changes = [vote(curve[-1] + floor * curve[0], curve[-2] + floor * curve[0], limit) for curve in losses]
     return sum(changes) / len(changes) if changes else 0.0
 
 

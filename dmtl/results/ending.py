@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
-from dmtl.experiment.termination import NOT_CONVERGED, describe_unconverged, measure_descent
+from dmtl.experiment.termination import NOT_CONVERGED, describe_change, describe_unconverged, find_trend, measure_change
 from dmtl.formats.host_files import last_run, members
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results._advice import advise_on_loss
@@ -154,10 +154,11 @@ def judge_losses(
         return Ending(unconverged=unconverged)
     # A stopping criterion speaks for itself, and the losses of streams and of trials are not comparable.
     is_comparable = should_converge or not any(map(config.get, ("stop", "stream", "tune")))
-    if not (since and is_comparable and (descent := measure_descent(losses))):
+    if not (since and is_comparable and find_trend(losses) < 0):
         return Ending()
     models = "before personalising, the models had" if config.get("personalise") else "the models have"
-    falling = f"{models} {NOT_CONVERGED}: the losses fell by {descent:.0%} after round {since}. Try more --rounds."
+    change = describe_change(measure_change(losses))
+    falling = f"{models} {NOT_CONVERGED}: the losses {change} after round {since}. Try more --rounds."
     return Ending(falling=falling)
 
 

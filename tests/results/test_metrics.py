@@ -37,7 +37,7 @@ def test_a_run_whose_loss_still_changes_has_not_converged(tmp_path, last, stream
         write_rank(tmp_path, rank, [start(rank, []), *events, end()])
     write_config(tmp_path, ranks=2, stream=stream)
     _, warnings = metrics.compare([read_run(tmp_path)])
-    assert ["by 60%" in warning for warning in warnings if "had not converged" in warning] == [True] * warned
+    assert ["fell by 37%" in warning for warning in warnings if "had not converged" in warning] == [True] * warned
 
 
 def test_every_number_of_a_run_is_computed_from_its_files(tmp_path: Path) -> None:

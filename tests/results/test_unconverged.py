@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import re
+
 import networkx as nx
+import numpy as np
 import pytest
 
 from dmtl import simulate
-from dmtl.experiment.termination import FIXED, measure_descent
+from dmtl.experiment.termination import FIXED, find_trend, measure_change
+from dmtl.results.report.reader import read_run
 from tests.algorithms.test_default_steps import least_squares
 from tests.support.commands import dmtl
 
@@ -59,6 +63,23 @@ def test_warnings_judge_the_personalised_models(tmp_path, monkeypatch):
         assert ("untrained" in said) == (option == "--no-personalise")
 
 
-def test_measure_descent_sees_a_slow_fall_far_below_the_first_loss():
-    assert measure_descent([(4.0, 0.010, 0.009)]) == pytest.approx(0.1, abs=0.005)
-    assert measure_descent([(4.0, 1e-8, 1e-12)]) == measure_descent([(4.0, 0.009, 0.010)]) == 0
+def test_a_slow_fall_far_below_the_first_loss_is_seen():
+    assert find_trend([(4.0, 0.010, 0.009)]) == -1
+    assert measure_change([(4.0, 0.010, 0.009)]) == pytest.approx(-0.1, abs=0.005)
+    assert find_trend([(4.0, 1e-8, 1e-12)]) == 0
+    assert find_trend([(4.0, 0.009, 0.010)]) == 1
+
+
+@pytest.mark.parametrize(("length", "step_size"), [(("--rounds", "30"), 0.04), ((), 0.004)])
+def test_a_run_and_its_report_state_the_true_fall_of_the_losses(tmp_path, length, step_size):
+    method = f"laplacian:strength=0,step_size={step_size}"
+    folder = tmp_path / "run"
+    run = ("run", "--data", "synthetic:rows=30,features=3,noise=0.01", "--ranks", "4", "--link", "drop=0.1")
+    ending = dmtl(*run, *length, "--algorithm", method, "--eval-every", "10", "--out", str(folder)).stderr
+    report = dmtl("report", str(folder)).stderr
+    (percent,) = re.findall(r"fell\s+by\s+(\d+)%", ending)
+    assert re.findall(r"fell\s+by\s+(\d+)%", report) == [percent]
+    losses = np.array([rank.table["loss"] for rank in read_run(folder).honest])
+    ratios = losses[:, -1] / losses[:, 2 * (losses.shape[1] - 1) // 3]
+    assert int(percent) == pytest.approx(100 * (1 - ratios.prod() ** (1 / len(ratios))), abs=0.6)
+    assert int(percent) > 30  # Clipped changes could show at most 22 %.

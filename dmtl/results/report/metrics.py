@@ -15,6 +15,7 @@ from dmtl._inputs.text import visible
 from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.registry import BUILTIN, find
+from dmtl.experiment.termination import describe_change, find_trend, measure_change
 from dmtl.results._defence import read_defence, read_screen
 from dmtl.results._following import describe_following
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, pool_calibration
@@ -31,8 +32,6 @@ __all__ = ["METRICS", "compare", "compute_series", "describe_rise", "metric", "s
 METRICS = ("test_deviance", "test_error", "test_rmse", "test_loss")
 """the error of a run is the first of these that its ranks report"""
 
-_CONVERGED = 0.02
-"""change of the mean loss in the last third of a run that has converged; mini-batches never come to rest"""
 _RISEN = 2.0
 """times the first mean loss above which a run gets a warning; a smaller rise may be the noise of mini-batches"""
 TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "test_set", "seed", "ranks", "shared_rows")
@@ -67,12 +66,13 @@ def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunRep
     doubts = {name: describe_following(rank.last for rank in run.honest)[1] for name, run in named.items()}
     warnings += [f"{name}: {text}" for name, text in doubts.items() if text]
     ended = {name: run for name, run in named.items() if name not in risen and run.config.get("rounds") != OPEN_END}
-    moving = {name: share for name, run in ended.items() if (share := _measure_change(run)) > _CONVERGED}
+    moving = {name: share for name, run in ended.items() if (share := _measure_unconverged(run))}
     if moving:
-        change = f"up to {max(moving.values()):.0%}" if len(moving) > 1 else f"{max(moving.values()):.0%}"
+        farthest = max(moving, key=lambda name: abs(moving[name]))
+        losses = f"the training losses of {farthest}" if len(moving) > 1 else "the training losses"
         stage = " before personalising" if any(named[name].config.get("personalise") for name in moving) else ""
         warnings.append(
-            f"{join_names(list(moving))} had not converged{stage}: the mean training loss still changed by {change} "
+            f"{join_names(list(moving))} had not converged{stage}: {losses} {describe_change(moving[farthest])} "
             f"in the last third. Give more --rounds, or leave it out."
         )
     if others:
@@ -179,23 +179,25 @@ def _losses(run: Run) -> list[tuple[float, float]]:
     return [(float(table["loss"][0]), float(table["loss"][-1])) for table in tables if table["round"][0] == 0]
 
 
-def _measure_change(run: Run) -> float:
-    """Return by which share the mean loss of the honest ranks changed in the last third.
+def _measure_unconverged(run: Run) -> float:
+    """Return the relative change of the honest ranks' losses in the last third, or 0 if they have converged.
 
-    0 for streams, and where settings were chosen: the last third has other ones.
+    It is also 0 for streams, and where settings were chosen: the last third has other ones.
     """
     if run.config.get("stream") or run.config.get("tune") or not _minimises(run.config):
         return 0.0
-    losses = list[tuple[float, float]]()
+    losses = list[list[float]]()
     for rank in run.honest:
         rounds = rank.table.get("round", np.zeros(0))
         loss = rank.table.get("loss", np.zeros(0))
         if len(rounds) == len(loss) > 1:
-            losses.append((loss[np.searchsorted(rounds, rounds[-1] * 2 / 3, side="right") - 1], loss[-1]))
-    before, after = np.mean(losses, axis=0) if losses else (0.0, 0.0)
-    if run.config.get("personalise") and after > before:  # The last step does not follow a model that drifts away.
+            curve = loss[[0, np.searchsorted(rounds, rounds[-1] * 2 / 3, side="right") - 1, -1]]
+            if np.isfinite(curve).all():
+                losses.append(curve.tolist())
+    trend = find_trend(losses)
+    if run.config.get("personalise") and trend > 0:  # The last step does not follow a model that drifts away.
         return 0.0
-    return float(abs(after - before) / abs(after)) if after else 0.0
+    return measure_change(losses) if trend else 0.0
 
 
 def _name_runs(runs: Sequence[Run]) -> list[str]:
