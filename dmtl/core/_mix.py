@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 
 from dmtl.core.arrays import Block, Mask, Vec
+from dmtl.core.messages import View
 
 __all__ = ["Mix"]
 
@@ -89,3 +90,6 @@ class Mix(ABC):
         weights : ndarray of shape (1 + k_in,)
             The mixing weights, this rank's own first.
         """
+
+    def _set_view(self, view: View) -> None:  # noqa: B027
+        """Show the screen the view of a method that has paused, and so counts fewer rounds than its node."""

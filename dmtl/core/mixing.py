@@ -172,6 +172,9 @@ class Mixer(Mix):
         self.inbox = inbox_of(np.concatenate((own, messages)), np.where(there, 0, -1))
         self.view = self.view._replace(weights=weights)
 
+    def _set_view(self, view: View) -> None:
+        self.view = view
+
     def _run_screen(self, row: int, own: Vec | None) -> Mixed:
         """Reject invalid messages, and let the screen aggregate the rest."""
         rule = self.rule

@@ -16,6 +16,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_BLIND_DEFENCE",
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
     "FIRST_FORMAT_WITH_FILLED_PLACES",
+    "FIRST_FORMAT_WITH_FULL_FORWARDING",
     "FIRST_FORMAT_WITH_HELD_OUT_SCORES",
     "FIRST_FORMAT_WITH_HONEST_RANK",
     "FIRST_FORMAT_WITH_KEPT_CLASSES",
@@ -86,6 +87,8 @@ FIRST_FORMAT_WITH_HELD_OUT_SCORES = 9
 """Before it, 'resilient-mtl' scored on the training rows of a fixed table, unless its settings said otherwise."""
 FIRST_FORMAT_WITH_BLIND_DEFENCE = 9
 """Before it, ``--screen auto`` took its budget from the attackers, and label skew for one common task."""
+FIRST_FORMAT_WITH_FULL_FORWARDING = 10
+"""Before it, wrappers hid from the screen how a method divides its rows, renormalises and counts its rounds."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

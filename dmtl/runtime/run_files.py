@@ -29,6 +29,7 @@ from dmtl.results.earlier.corrections import (
     describe_stopped_fit,
     describe_stopped_personalising,
     describe_stopped_screen,
+    describe_stopped_wrapper,
 )
 from dmtl.results.folder import PRIVATE, check_free, is_first, prepare, run_folder, writing
 from dmtl.results.recorder import Recorder, begin_all, finish_all, observe, record_all
@@ -131,7 +132,7 @@ class RunFiles(Observer):
         run.tell(f"{self.folder} goes on from round {first}")
         if corrected := describe_stopped_fit(saved_settings(self.folder)) or describe_stopped_personalising(self._plan):
             run.tell(corrected, warning=True, urgent=backend.first)
-        if corrected := describe_stopped_screen(self._plan):
+        for corrected in filter(None, (describe_stopped_screen(self._plan), describe_stopped_wrapper(self._plan))):
             run.tell(corrected)
         if late:
             starts = ", ".join(f"rank {rank} from its own round {round}" for rank, round in late.items())

@@ -183,14 +183,6 @@ class CommonStep(Wrapped[Agreed]):
 
     step_size: ClassVar[None] = None
 
-    def exposure(self) -> str:
-        """Return the method's weakness."""
-        return self.inner.exposure()
-
-    def broken_sum(self) -> str:
-        """Return what breaks the method's invariant."""
-        return self.inner.broken_sum()
-
     def init(self, x0: Vec, task: Task, view: View) -> Agreed:
         """Start at ``x0``, with the local gradient and the local constant."""
         g = task.grad(x0, view.batch())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -196,6 +196,10 @@ class Personal(Wrapped[State]):
     def message_task(self, state: State, task: Task) -> Shared:
         """Return the task of the shared part."""
         return Shared(task, self.private, state.private)
+
+    def judging_tasks(self, state: State, task: Task, view: View) -> Sequence[Task]:
+        """Return those of the method for the shared part."""
+        return self.inner.judging_tasks(state.inner, self.message_task(state, task), view)
 
     def _part(self, task: Task, private: Vec, view: View) -> Shared:
         step = self.inner.step_size

@@ -194,6 +194,12 @@ class Tuned(Wrapped[State]):
         algorithm, own = self._get_choice(state)
         return algorithm.message_task(state.inner, own)
 
+    def judging_tasks(self, state: State, task: Task, view: View) -> Sequence[Task]:
+        """Return those of the present run, padded like its messages, so that a screen has a state for every vector."""
+        algorithm, own = self._get_choice(state)
+        tasks = algorithm.judging_tasks(state.inner, own, self._make_inner_view(state, view))
+        return [*tasks, *[tasks[-1]] * (self.shape[0] - len(tasks))]
+
     def _end_question(self, state: State, view: View) -> State:
         """Start the next run if the loss of the last one is known."""
         answer = state.asked.answer(self.reach)

@@ -22,7 +22,7 @@ Ranks that send no messages decide alone. After the death of a rank, some ranks 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from math import ceil, isfinite
@@ -198,8 +198,8 @@ class Until(Wrapped[State]):
         )
 
     def done(self, state: State) -> bool:
-        """Return whether the goal is reached."""
-        return state.over
+        """Return whether the goal is reached, or the method has terminated by itself."""
+        return self.inner.done(state.inner) or state.over
 
     def ending(self, state: State) -> str:
         """Return the last answer in words, and what the method says."""
@@ -255,6 +255,10 @@ class Until(Wrapped[State]):
             return None
         return self.inner._read_models(state.inner, messages, self._make_inner_view(state, view))
 
+    def judging_tasks(self, state: State, task: Task, view: View) -> Sequence[Task]:
+        """Return those of the method in its own round, which does not count the pauses."""
+        return self.inner.judging_tasks(state.inner, task, self._make_inner_view(state, view))
+
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take the method's step, or one round of the check."""
         if state.over and self.frozen:
@@ -263,7 +267,9 @@ class Until(Wrapped[State]):
             trust = view.trust if state.pause == 1 else state.trust
             asked = state.asked.updated(inbox, self.reach)
             return self._end_check(state._replace(asked=asked, trust=trust, pause=state.pause + 1), task)
-        inner = self.inner.step(state.inner, inbox, mix, task, self._make_inner_view(state, view))
+        inner_view = self._make_inner_view(state, view)
+        mix._set_view(inner_view)
+        inner = self.inner.step(state.inner, inbox, mix, task, inner_view)
         state = state._replace(x=inner.x, inner=inner, round=state.round + 1, pause=0)
         steps = self._count_steps(state)
         if steps >= state.question:

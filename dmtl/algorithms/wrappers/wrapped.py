@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Protocol, TypeVar, cast
 
 from dmtl.core._inference import Caution, Inference
+from dmtl.core._joint import GatherHashes
 from dmtl.core.types import Algorithm, Block, Mat, ModelState, Needs, Recovery, Task, Vec, View
 
 __all__ = ["Wrapped"]
@@ -24,7 +25,11 @@ O = TypeVar("O", bound=Outer)  # noqa: E741
 
 
 class Wrapped(Algorithm[O]):
-    """A method around another one, ``inner``, which answers by default."""
+    """A method around another one, ``inner``, which answers by default.
+
+    It forwards what a node, a screen or an attack asks of a method. The planner asks the method itself about its
+    settings. ``tests/algorithms/wrappers/test_wrapped.py`` lists the members that are withheld, with the reasons.
+    """
 
     __slots__ = ()
 
@@ -70,6 +75,29 @@ class Wrapped(Algorithm[O]):
         """Whether the other method's models never come to rest."""
         return self.inner.restless
 
+    @property
+    def alternates(self) -> bool:
+        """Whether the other method sends a different quantity in each round."""
+        return self.inner.alternates
+
+    @property
+    def divides_rows(self) -> bool:
+        """Whether the other method's vectors are models for subsets of the rows."""
+        return self.inner.divides_rows
+
+    @property
+    def renormalises(self) -> bool:
+        """Whether the other method spreads the weight of a silent neighbour over all others."""
+        return self.inner.renormalises
+
+    def exposure(self) -> str:
+        """Describe the harm that a Byzantine rank can do to the other method."""
+        return self.inner.exposure()
+
+    def broken_sum(self) -> str:
+        """Describe what breaks the other method's invariant."""
+        return self.inner.broken_sum()
+
     def _get_method(self, state: O) -> Algorithm[Any]:
         """Return the method that describes and evaluates ``state.inner``."""
         return self.inner
@@ -101,6 +129,21 @@ class Wrapped(Algorithm[O]):
         """Send the other method's message."""
         return self.inner.send(state.inner, view)
 
+    def _encode_models(self, models: Mat, view: View) -> Mat:
+        return self.inner._encode_models(models, view)
+
+    def _resume(self, states: Mapping[int, O], gather: GatherHashes) -> None:
+        # A rank that had regrouped has saved a state of ``Regrouped``, which wraps this method only later.
+        self.inner._resume({rank: state.inner for rank, state in states.items() if hasattr(state, "inner")}, gather)
+
+    def done(self, state: O) -> bool:
+        """Return whether the other method has terminated."""
+        return self.inner.done(state.inner)
+
+    def ending(self, state: O) -> str:
+        """Return how near the other method is to termination."""
+        return self.inner.ending(state.inner)
+
     def metrics(self, state: O, view: View) -> Mapping[str, Any]:
         """Return the other method's metrics."""
         return self._get_method(state).metrics(state.inner, view)
@@ -126,3 +169,7 @@ class Wrapped(Algorithm[O]):
     def message_task(self, state: O, task: Task) -> Task:
         """Return the other method's task for messages."""
         return self.inner.message_task(state.inner, task)
+
+    def judging_tasks(self, state: O, task: Task, view: View) -> Sequence[Task]:
+        """Return the tasks on which a screen judges the other method's vectors."""
+        return self.inner.judging_tasks(state.inner, task, view)

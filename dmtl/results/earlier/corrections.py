@@ -22,6 +22,7 @@ from dmtl.experiment.plan import Plan
 from dmtl.formats.table import (
     FIRST_FORMAT_WITH_BOUNDED_SLOPES,
     FIRST_FORMAT_WITH_FILLED_PLACES,
+    FIRST_FORMAT_WITH_FULL_FORWARDING,
     FIRST_FORMAT_WITH_TUNING_FOLDS,
 )
 
@@ -30,6 +31,7 @@ __all__ = [
     "describe_stopped_fit",
     "describe_stopped_personalising",
     "describe_stopped_screen",
+    "describe_stopped_wrapper",
     "frees_intercepts",
     "starts_anew",
 ]
@@ -113,6 +115,23 @@ def describe_stopped_screen(plan: Plan) -> str:
         "an earlier release began this run. From here on the screen is corrected for missing and invalid messages, so "
         "the models may differ if there are any."
     )
+
+
+def describe_stopped_wrapper(plan: Plan) -> str:
+    """Return a note if a release whose wrappers could change this method or its screen has begun the run."""
+    config = plan.config
+    method = plan.algorithm
+    is_wrapped = config.stop or config.tune or config.personalise or config.stream or config.private
+    if not is_wrapped or true_format(config) >= FIRST_FORMAT_WITH_FULL_FORWARDING:
+        return ""
+    is_screened = not (plan.screen.linear or Needs.UNSCREENED in method.needs)
+    changes = {
+        "a screen that uses rows judges each component on its own rows": is_screened and method.divides_rows,
+        "the weight of a missing message is spread over all others": method.renormalises,
+        "a screen's random draws and schedules skip the tests of convergence": is_screened and config.stop,
+    }
+    clauses = ", and ".join(change for change, applies in changes.items() if applies)
+    return clauses and f"an earlier release began this run. From here on {clauses}, so the models may differ."
 
 
 def frees_intercepts(plan: Plan, node: Node) -> bool:
