@@ -16,6 +16,7 @@ from dmtl.cli._console import plural, say
 from dmtl.cli.check import cores
 from dmtl.cli.options import reader
 from dmtl.core.errors import ConfigError
+from dmtl.results.folder import writing
 from dmtl.results.report.formatting import fold_to_terminal
 from dmtl.study.board import NONE, Board, Errors, Place
 from dmtl.study.kept import BOARD_SEEDS, Kept, measured
@@ -43,7 +44,9 @@ def print_leaderboard(
     ``data``: the folder of the real sets of the board of methods.
     """
     board = board or SCREENS
-    rows = [board.spec(name) for name in screens]
+    if table and (Path(table).is_dir() or not Path(table).parent.is_dir()):
+        raise ConfigError(f"--table is {table!r}, which cannot be written. Name a file in a folder that exists.")
+    rows = [board.spec(name) for name in screens or (board.list_rows() if table else ())]
     errors = {} if table else board.published()
     if rows and isinstance(board, Kept):
         errors |= _measure_methods(board, rows, seeds, data, jobs)
@@ -52,7 +55,8 @@ def print_leaderboard(
     seeds = min([*map(len, errors.values()), *filter(None, [seeds])])  # Some rows have fewer seeds than others.
     errors = {cell: values[:seeds] for cell, values in errors.items()}
     if table:
-        board.write(errors, Path(table))
+        with writing(Path(table).parent):
+            board.write(errors, Path(table))
     heads = board.settings if as_markdown else [name.split(", ")[-1].removesuffix(" graph") for name in board.settings]
     lines = [["", board.kind, "place", *heads]]
     for number, (row, mean_place, scores) in enumerate(board.standings(errors), 1):

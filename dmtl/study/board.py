@@ -70,6 +70,10 @@ class Board(ABC):
     def about(self) -> str:
         """Return the sentences that say what the cells are."""
 
+    def list_rows(self) -> list[str]:
+        """Return the rows that come with dmtl."""
+        return [*dict.fromkeys(row for row, _, _ in self.published())]
+
     def spec(self, name: str) -> str:
         """Return a row with the settings that it has on this board."""
         return name

@@ -27,7 +27,9 @@ from dmtl.api.simulate import simulate
 from dmtl.core.errors import DivergedError
 from dmtl.core.task import Task
 from dmtl.data.pool import Dataset
-from dmtl.experiment.specs import make, make_screen, parse, parse_chain
+from dmtl.experiment.config import load
+from dmtl.experiment.plan import plan
+from dmtl.experiment.specs import make, parse
 from dmtl.experiment.stages.method import HELD_OUT
 from dmtl.study.board import NONE, Board, Errors, Place
 from dmtl.study.related import SETS, TASKS, related
@@ -59,6 +61,7 @@ FORGERIES = tuple(f"forge:aim={aim}" for aim in ("erase", "mislead", "pull", "fl
 BLIND = ("sign-flip", "alie", FLIP, "mirror", *FORGERIES)
 LEAST_GAIN = 0.05
 ROUNDS = 300
+_GRAPH = "random-regular:d=6"
 
 
 class Kept(Board):
@@ -163,19 +166,21 @@ def _errors(name: str, places: Sequence[Place], folder: str, seed: int) -> list[
 
     for row, _, attack in places:
         method, _, screen = row.partition("/")
-        judged = make_screen(parse_chain(screen or "average", "screen")).needs_held_out
-        tasks = [task(rank, attack, judged) for rank in range(TASKS)]
+        settings: dict[str, Any] = {
+            "algorithm": method,
+            "screen": screen or "average",
+            "byzantine": {} if attack in (NONE, FLIP) else dict.fromkeys(BYZANTINE, attack),
+            "rounds": 0 if make("algorithm", parse(method, "method")).planned_rounds else ROUNDS,
+            "seed": seed,
+            "force": True,
+        }
+        # The planner is offered held-out rows. They go back to the training rows unless its screen needs them.
+        tasks = [task(rank, attack, True) for rank in range(TASKS)] if screen else []
+        if not (screen and plan(load(settings | {"topology": _GRAPH}), tasks=tasks).screen.needs_held_out):
+            tasks = [task(rank, attack, False) for rank in range(TASKS)]
         try:
             with warnings.catch_warnings(action="ignore"):  # that a method has no defence is what is measured
-                result = simulate(
-                    *("random-regular:d=6", tasks, method),
-                    screen=screen or "average",
-                    byzantine={} if attack in (NONE, FLIP) else dict.fromkeys(BYZANTINE, attack),
-                    rounds=0 if make("algorithm", parse(method, "method")).planned_rounds else ROUNDS,
-                    curves=False,
-                    seed=seed,
-                    force=True,
-                )
+                result = simulate(_GRAPH, tasks, curves=False, **settings)
             errors.append(error_of(tasks, result.models))
         except DivergedError:
             errors.append(np.inf)

@@ -89,6 +89,12 @@ class Screens(Board):
         """Return all built-in attacks that take part."""
         return attacks()
 
+    def list_rows(self) -> list[str]:
+        """Return all built-in screens, also those that have no stored errors yet."""
+        from dmtl.experiment.registry import BUILTIN
+
+        return sorted(BUILTIN["screen"])
+
     def spec(self, name: str) -> str:
         """Return a screen with its count of Byzantine ranks or its scale."""
         return spec("screen", name)

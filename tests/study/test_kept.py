@@ -29,6 +29,13 @@ def test_stored_errors_are_measured_again():
         assert found[place][0] == pytest.approx(errors[place][0], rel=0.01)
 
 
+def test_the_default_defence_keeps_a_gain_and_a_named_screen_its_stored_error():
+    cells = [(f"laplacian/{screen}", "groups", "sign-flip") for screen in ("auto", "gate-cap-anchor")]
+    (errors,) = measured(cells, KEPT.seeds[:1], "", 1)
+    assert errors[cells[0]][0] < KEPT.references("groups")[ALONE][0]
+    assert errors[cells[1]][0] == pytest.approx(KEPT.published()[cells[1]][0], rel=0.01)
+
+
 def test_the_board_has_every_method_under_every_attack_and_begins_with_auto():
     board = KEPT.of(files=True)
     errors = board.published()

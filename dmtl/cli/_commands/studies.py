@@ -70,7 +70,7 @@ def reproduce(name: str, data: str, quick: bool, seeds: int | None, out: str, jo
 @click.option("--seeds", type=click.IntRange(min=1), help="Use the first seeds only: 1 for a first look.")
 @click.option("--markdown", is_flag=True, help="Print a Markdown table with the means over all attacks.")
 @click.option(
-    "--table", default="", metavar="FILE", help="Compare the given screens alone, and write all errors there."
+    "--table", default="", metavar="FILE", help="Compute the given screens, or else all, and write their errors there."
 )
 @click.option("--tasks", is_flag=True, help="The board of methods for tasks that differ; rows are METHOD[/SCREEN].")
 @click.option("--data", default="", metavar="FOLDER", help="With --tasks and rows of your own: files of the real sets.")
@@ -87,5 +87,5 @@ def leaderboard(
 
     if data and not tasks:
         raise click.UsageError("--data is for the board of methods. Add --tasks, or leave it out.")
-    board = KEPT.of(bool(data) or not screens) if tasks else None
+    board = KEPT.of(bool(data) or not (screens or table)) if tasks else None
     print_leaderboard(screens, out, jobs, seeds, markdown, table, board, data)
