@@ -6,24 +6,26 @@ A run stores an *outline* of its plan: every setting as text, under the componen
 same outline of what the user asked for, as far as that varies. A setting is reported if two runs with the same seed
 and the same owner have different values. The report leaves out the runs whose value the user has stated, because their
 label says it. Nothing here knows what a setting means, so one that the planner newly chooses is named without new code.
+Settings of different methods cannot be compared by name, so the outline also has the training that they amount to.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from itertools import combinations
 from typing import Any, NamedTuple
 
 import msgspec
 
 from dmtl.algorithms.wrappers.wrapped import Wrapped
-from dmtl.core.node import Node
+from dmtl.core.node import Node, NodeState
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import name_method
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import settings
 from dmtl.results.report.reader import spec_text
+from dmtl.study._training import BY_CURVATURE, OWN_SOLVER, summarise_training
 
 __all__ = [
     "NO_OUTLINE",
@@ -47,6 +49,7 @@ _OR = ", or "
 _RUN = ""
 """The owner of the settings that belong to no component."""
 _ATTACKERS = "byzantine the Byzantine ranks"
+_TRAINING = "training"
 _ABSENT = "none"
 _UNCOMPARED = ("name", "out", "seed", "format", "force", "eval_every", "personalise")
 """These change no model, or pair the runs, or have a mark of their own in each cell."""
@@ -89,9 +92,12 @@ def outline_config(config: Config, **measured: Any) -> dict[str, dict[str, str]]
     return outline
 
 
-def outline_run(plan: Plan, nodes: Sequence[Node], rounds: int) -> Outline:
-    """Return the outline of a run that has taken so many ``rounds``, with the step size on which its ranks agreed."""
+def outline_run(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], rounds: int) -> Outline:
+    """Return the outline of a run that has ended in these ``states`` after so many ``rounds``."""
     outline = outline_config(plan.config, rounds=rounds)
+    if states:
+        training = summarise_training(plan, nodes, states)._asdict()
+        outline[_TRAINING] = {key: _spell(value) for key, value in training.items() if value is not None}
     steps = []
     for node in nodes:
         method = node.algorithm
@@ -126,14 +132,49 @@ def describe_differences(runs: Sequence[Planned]) -> list[str]:
     names = dict.fromkeys((owner, key) for run in runs for owner, own in run.taken.items() for key in own)
     for owner, key in names:
         values = [(run, run.taken[owner].get(key, _ABSENT)) for run in runs if owner in run.taken]
-        if len({(run.seed, value) for run, value in values}) == len({run.seed for run, _ in values}):
+        if owner == _TRAINING or not _differ([(run.seed, value) for run, value in values]):
             continue
         unstated = [(run.labels, value) for run, value in values if run.asked.get(owner, {}).get(key) != value]
         if unstated:
             setting = f"{key} of {owner.partition(' ')[2]}" if owner else key
             stated = [run.labels for run, value in values if run.asked.get(owner, {}).get(key) == value]
             sentences.append(f"Cells differ in {setting}: {_describe_values(unstated, stated)}.")
-    return sentences
+    return [*sentences, *_describe_training([run for run in runs if _TRAINING in run.taken])]
+
+
+def _describe_training(runs: Sequence[Planned]) -> Iterator[str]:
+    """Yield a sentence for each respect in which the runs have trained unequally.
+
+    If they have one method, its settings and the rounds have been compared already, and are not named again.
+    """
+    methods = {run.taken[_RUN]["algorithm"] for run in runs}
+    is_mixed = len(methods) > 1
+    for key in ("gradient_steps", *(("optimiser", "step_size") if is_mixed else ()), "warm_start"):
+        values = [(run, run.taken[_TRAINING].get(key, "")) for run in runs]
+        by_rounds = key == "gradient_steps" and not is_mixed
+        if {value for _, value in values} == {OWN_SOLVER}:
+            yield "Each method has its own optimiser, so equal rounds need not be equal training."
+        if not _differ([((run.seed, by_rounds and run.taken[_RUN]["rounds"]), value) for run, value in values]):
+            continue
+        is_long = key == "step_size" or len({value for run, value in values if run.seed == runs[0].seed}) > _MOST_VALUES
+        named = []
+        others = []
+        for run, value in values:
+            by_method = is_mixed and is_long and "algorithm" in run.labels
+            labels = {"algorithm": run.labels["algorithm"]} if by_method else run.labels
+            if value and not any(own.get(key) == value for own in run.asked.values()):
+                named.append((labels, value))
+            else:
+                others.append(labels)
+        if named:
+            most = len(named) if is_mixed else _MOST_VALUES
+            rest = "; otherwise not counted" if others and key == "gradient_steps" else ""
+            yield f"Cells differ in {key.replace('_', ' ')}: {_describe_values(named, others, most)}{rest}."
+
+
+def _differ(values: Sequence[tuple[Hashable, str]]) -> bool:
+    """Return whether any group has two values, given pairs of a group and a value."""
+    return len(set(values)) > len(dict(values))
 
 
 def _spell(value: Any) -> str:
@@ -158,14 +199,14 @@ def _read_number(text: str) -> float | None:
         return None
 
 
-def _describe_values(values: Sequence[tuple[Labels, str]], stated: Sequence[Labels]) -> str:
+def _describe_values(values: Sequence[tuple[Labels, str]], stated: Sequence[Labels], most: int = _MOST_VALUES) -> str:
     """Return which runs have which value. Those whose value is ``stated`` only have to be told from the others."""
     by_cell = defaultdict[_Cell, set[str]](set)
     for labels, value in values:
         by_cell[tuple(labels.items())].add(value)
     texts = {cell: _join_values(own) for cell, own in by_cell.items()}
     everything = {tuple(labels.items()): "" for labels in stated} | texts
-    if len(set(texts.values())) > _MOST_VALUES and all(_read_number(value) is not None for _, value in values):
+    if len(set(texts.values())) > most and all(_read_number(value) is not None for _, value in values):
         ends = [choose(values, key=lambda pair: float(pair[1])) for choose in (min, max)]
         low, high = (f"{value} for {_name_cells([tuple(labels.items())], everything)}" for labels, value in ends)
         return f"from {low}, to {high}"
@@ -189,6 +230,8 @@ def _join_values(values: set[str]) -> str:
     """Return the values that one combination has on its seeds."""
     if len(values) > 1 and None not in map(_read_number, values):
         return f"{min(values, key=float)} to {max(values, key=float)}"
+    if BY_CURVATURE in values and len(values) > 1:
+        return f"{_join_values(values - {BY_CURVATURE})} or {BY_CURVATURE}"
     return " or ".join(sorted(values))
 
 

@@ -16,6 +16,7 @@ import os
 import re
 import subprocess
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
 from concurrent.futures.process import BrokenProcessPool
@@ -31,9 +32,10 @@ from dmtl._inputs.kinds import Kind, find_kind, mark
 from dmtl.core.errors import ConfigError, DivergedError, TransportError
 from dmtl.experiment.families import is_variant
 from dmtl.results.folder import json_value, writing
-from dmtl.study._comparison import NO_OUTLINE, Outline, outline_config, outline_run
+from dmtl.study._comparison import NO_OUTLINE, Outline, outline_run
 
 if TYPE_CHECKING:
+    from dmtl.core.node import Node
     from dmtl.experiment.plan import Plan
 
 __all__ = [
@@ -54,6 +56,9 @@ FILE = "runs.jsonl"
 """in the folder of a study: a line for each run"""
 AHEAD = 3
 """runs that wait for each worker"""
+_AFTERMATH = ("RevokedError", "TransportError", "AgreedError")
+_Events = defaultdict[str, dict[int, dict[str, Any]]]
+"""The last event of each kind, by its kind and its rank."""
 _START_AGAIN = "Start the study again; the runs that are done stay."
 
 
@@ -131,13 +136,8 @@ def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Don
         if study and log:
             log.finish().write(study, key)
         return Done(key, [], mark(Kind.DIVERGED, f"diverged: {error}"), warnings, weakness)
-    except ConfigError as error:
-        return Done(key, [], mark(find_kind(error.args[0]), str(error)))
     except Exception as error:
-        # A fault of the machine is no result of the run, and must not be stored as one.
-        if study is None or any(isinstance(cause, OSError | MemoryError) for cause in (error, error.__cause__)):
-            raise
-        return Done(key, [], f"{type(error).__name__}: {error}", warnings, weakness)
+        return _record_error(Done(key, [], "", warnings, weakness), error, study)
     seconds = perf_counter() - began
     rows = []
     last = Evaluation(runner.nodes, outcome.states)
@@ -152,7 +152,17 @@ def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Don
     warnings = [*dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged, doubt]))]
     done = Done(key, rows, "", warnings, weakness, following, is_variant=is_variant(plan.config.algorithm))
     unconverged = bool(outcome.unconverged or outcome.falling) or Kind.UNFINISHED in done.kinds
-    return done._replace(unconverged=unconverged, taken=outline_run(plan, last.nodes, outcome.round))
+    return done._replace(unconverged=unconverged, taken=outline_run(plan, last.nodes, last.states, outcome.round))
+
+
+def _record_error(run: Done, error: Exception, study: Path | None) -> Done:
+    """Return the run with the error as its result, or raise an error that is none."""
+    if isinstance(error, ConfigError):
+        return Done(run.key, [], mark(find_kind(error.args[0]), str(error)))
+    # A fault of the machine is no result of the run, and must not be stored as one.
+    if study is None or any(isinstance(cause, OSError | MemoryError) for cause in (error, error.__cause__)):
+        raise error
+    return run._replace(why=f"{type(error).__name__}: {error}")
 
 
 def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Done:
@@ -160,71 +170,102 @@ def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> D
 
     Raises TransportError if the job could not start or was killed, which says nothing about the run.
     """
+    from dmtl.experiment._defence.cut_warnings import warn_of_cuts
     from dmtl.experiment.config import load, to_toml
-    from dmtl.experiment.plan import plan
-    from dmtl.experiment.termination import NOT_CONVERGED
-    from dmtl.results._following import FOLLOWING_METRICS
+    from dmtl.experiment.plan import plan_for_runner
     from dmtl.results.files import list_ranks, read_events
     from dmtl.results.report.reader import read_run
     from dmtl.runtime.mpi.local_job import command, environment
     from dmtl.study._plots.course import read_course
 
     config = load(raw)
+    try:
+        plan = plan_for_runner(config)
+        nodes = [plan.node(rank) for rank in range(plan.topology.size)]
+    except Exception as error:
+        return _record_error(Done(key, []), error, study)
+    run = Done(key, [], "", [*warn_of_cuts(plan), *plan.warnings, *plan.data_warnings()], name_weakness(plan))
     with TemporaryDirectory(prefix="dmtl-") as folder:
-        settings, out = Path(folder, "settings.toml"), Path(folder, "run")
+        settings = Path(folder, "settings.toml")
+        out = Path(folder, "run")
         settings.write_text(to_toml(config), encoding="utf-8")
-        arguments = ["-m", "dmtl", "run", "--config", str(settings), "--trust-code", "--out", str(out)]
-        job = command(config.ranks or plan(config).topology.size, arguments)
+        job = command(len(nodes), ["-m", "dmtl", "run", "--config", str(settings), "--trust-code", "--out", str(out)])
         ended = subprocess.run(job, env=environment(), capture_output=True, text=True, errors="replace", check=False)
-        rows = []
-        weakness = ""
-        has_ended = False
+        events: _Events = defaultdict(dict)
         for rank, log in list_ranks(out).items() if out.exists() else ():
-            events = read_events(log)[0]
-            if events and not events[0].get("powerless"):
-                weakness = events[0].get("weakness") or weakness
-            has_ended |= any(event["event"] == "end" for event in events)
-            last = next((event for event in reversed(events) if event["event"] == "round"), None)
-            if last:
-                task, byzantine = events[0].get("label", ""), events[0].get("byzantine", False)
-                numbers = {name: value for name, value in last.items() if isinstance(value, float | int | None)}
-                facts = {"rank": rank, "task": task, "byzantine": byzantine, "rounds": numbers.pop("round")}
-                rows.append({**facts, **numbers})
-            elif events and events[0].get("byzantine"):  # It still counts in the share of Byzantine ranks.
-                rows.append({"rank": rank, "task": events[0].get("label", ""), "byzantine": True})
-        stored = read_run(out).config if rows else {}
-        if study and rows:
+            for event in read_events(log)[0]:
+                events[event["event"]][rank] = event
+        if study and events["round"]:
             read_course(read_run(out)).write(study, key)
-    lines = re.sub(r"\n {6}", " ", ended.stderr).splitlines()  # The last lines of a run are folded.
-    errors, warnings = (_after(lines, f"dmtl: {kind}: ") for kind in ("error", "warning"))
-    if ended.returncode == DivergedError.exit_code:  # its last evaluations are no result
-        return Done(key, [], mark(Kind.DIVERGED, f"diverged: {next(iter(errors), '')}"), warnings, weakness)
-    if rows and has_ended:
-        missed = [line for line in _after(lines, "dmtl: ") if line.startswith("did not terminate")]
-        reporting = [row for row in rows if row.keys() >= set(FOLLOWING_METRICS) and not row["byzantine"]]
-        following = [{name: row[name] for name in FOLLOWING_METRICS} for row in reporting]
-        planned = load(stored)
-        done = Done(key, rows, "", [*warnings, *missed], weakness, following, is_variant=is_variant(planned.algorithm))
-        unconverged = bool(missed) or any(NOT_CONVERGED in line for line in lines) or Kind.UNFINISHED in done.kinds
-        rounds = max(row.get("rounds", 0) for row in rows)
-        return done._replace(unconverged=unconverged, taken=outline_config(planned, rounds=rounds))
-    words = [line.strip() for line in lines if re.search(r"\w", line)]  # Open MPI frames its messages with dashes.
-    reason = next(iter(errors or words), f"the job ended with {ended.returncode}")
-    is_killed = not 0 <= ended.returncode <= 128
-    is_refused = bool(errors) and ended.returncode == ConfigError.exit_code
-    has_traceback = any(line.startswith("dmtl: process ") for line in lines)
-    if is_killed or not (rows or is_refused or has_traceback):
-        reason = next(iter(errors), " ".join(words[:3]).partition(". ")[0] or "it gave no reason")
-        raise TransportError(
-            f"the MPI job of a run {'was killed' if is_killed else 'could not start'} (exit code {ended.returncode}): "
-            f"{reason.rstrip('.')}. Check the machine with 'mpirun -n 2 dmtl doctor'. {_START_AGAIN}"
-        )
-    return Done(key, [], reason)
+        if events["end"] and ended.returncode != DivergedError.exit_code:
+            return _read_results(run, plan, nodes, out, events)
+    return run._replace(why=_explain_failure(ended, events))
 
 
-def _after(lines: Sequence[str], start: str) -> list[str]:
-    """Return the rest of the lines that begin with ``start``."""
-    return [line.removeprefix(start) for line in lines if line.startswith(start)]
+def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, events: _Events) -> Done:
+    """Return the run with the results that its job has written."""
+    from dmtl.algorithms.wrappers import regrouped
+    from dmtl.results._following import FOLLOWING_METRICS
+    from dmtl.results._model.flagged import describe_flagged, read_model_summary
+    from dmtl.results._sites import site_warnings
+    from dmtl.results.checkpoints import Saved
+    from dmtl.results.ending import read_ending
+    from dmtl.runtime.backend import minimises
+
+    rows = []
+    for rank in sorted({*events["round"], *plan.byzantine}):  # A dead attacker still counts in the Byzantine share.
+        last = events["round"].get(rank, {})
+        numbers = {name: value for name, value in last.items() if isinstance(value, float | int | None)}
+        facts = {"rank": rank, "task": plan.label(rank), "byzantine": rank in plan.byzantine}
+        rows.append(facts | ({"rounds": numbers.pop("round")} if last else {}) | numbers)
+    rounds = max(end["round"] for end in events["end"].values())
+    finished = [nodes[rank] for rank in events["end"]]
+    saved = Saved(folder)
+    states = [saved.load(nodes[rank], end["round"]) for rank, end in events["end"].items()]
+    if any(isinstance(state.model, regrouped.State) for state in states):  # The method has started again, or halted.
+        states = []
+    ending = read_ending(folder, len(nodes), plan.byzantine, plan.last_third, minimises(plan))
+    unfinished = ""
+    if events["halted"]:
+        unfinished = f"the run has stopped after {rounds} rounds, because a rank went missing."
+    elif plan.config.stop and not (
+        finished[0].algorithm.done(states[0].model) if states else rounds < plan.config.rounds
+    ):
+        unfinished = f"did not terminate within {rounds} rounds: --stop {plan.config.stop} was not reached."
+    warnings = [*run.warnings, *site_warnings(folder), *ending.sites, ending.risen or ending.unconverged, unfinished]
+    warnings += describe_flagged(read_model_summary(folder, plan.config.algorithm["name"]))
+    if events[Kind.UNASKED]:
+        warnings.append(mark(Kind.UNASKED, "the screen had no effect: the method never called mix() or mix.trust()."))
+    reporting = [row for row in rows if row.keys() >= set(FOLLOWING_METRICS) and not row["byzantine"]]
+    return run._replace(
+        rows=rows,
+        warnings=[*dict.fromkeys(filter(None, warnings))],
+        following=[{name: row[name] for name in FOLLOWING_METRICS} for row in reporting],
+        is_variant=is_variant(plan.config.algorithm),
+        unconverged=bool(unfinished or ending.unconverged or ending.falling) or Kind.UNFINISHED in run.kinds,
+        taken=outline_run(plan, finished, states, rounds),
+    )
+
+
+def _explain_failure(ended: subprocess.CompletedProcess[str], events: _Events) -> str:
+    """Return why a job has no results. Raises TransportError if that is the fault of the machine."""
+    # One failure makes the other ranks fail too. A job that ends before it has a folder can only print its error.
+    errors = sorted(
+        (event["error"] for event in events["failed"].values()), key=lambda error: error.startswith(_AFTERMATH)
+    )
+    errors += re.findall(r"(?m)^dmtl: error: (.*)", ended.stderr)
+    code = ended.returncode
+    if code == DivergedError.exit_code:
+        return mark(Kind.DIVERGED, f"diverged: {next(iter(errors), '').removeprefix('DivergedError: ')}")
+    is_killed = not 0 <= code <= 128
+    if not is_killed and (events["round"] or events["failed"] or (errors and code == ConfigError.exit_code)):
+        return str(next(iter(errors), f"the job ended with {code}"))
+    words = [line.strip() for line in ended.stderr.splitlines() if re.search(r"\w", line)]  # Open MPI draws frames.
+    reason = next(iter(errors), " ".join(words[:3]).partition(". ")[0] or "it gave no reason")
+    raise TransportError(
+        f"the MPI job of a run {'was killed' if is_killed else 'could not start'} (exit code {code}): "
+        f"{reason.rstrip('.')}. Check the machine with 'mpirun -n 2 dmtl doctor'. {_START_AGAIN}"
+    )
 
 
 def estimate(todo: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tuple[float, int]:

@@ -25,6 +25,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.experiment.registry import BUILTIN
 from dmtl.results.files import list_ranks, read_events
 from dmtl.study import leaderboard
+from dmtl.study import runs as study_runs
 from dmtl.study._figures import draw
 from dmtl.study._results import Result
 from dmtl.study.grid import parse_over, read_study
@@ -375,6 +376,34 @@ def test_runs_on_mpi_have_the_numbers_of_the_simulator(tmp_path):
     assert (tmp_path / "mpi/figure.png").read_bytes() == (tmp_path / "one/figure.png").read_bytes()
 
 
+@pytest.mark.mpi
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"algorithm": "upgrad", "stop": "settled=0.001%"},
+        {"algorithm": "laplacian", "screen": "auto"},
+        {"algorithm": "auto"},
+        {"algorithm": "diffusion:step_size=1e30"},
+    ],
+    ids=lambda settings: settings["algorithm"],
+)
+def test_a_run_on_mpi_is_judged_without_what_it_prints(monkeypatch, settings):
+    start = study_runs.subprocess.run
+
+    def start_silently(*arguments, **options):
+        ended = start(*arguments, **options)
+        ended.stderr = ""
+        return ended
+
+    monkeypatch.setattr(study_runs.subprocess, "run", start_silently)
+    raw = {"data": "synthetic:tasks=3,rows=20", "topology": "complete", "rounds": 12, **settings}
+    simulated = study_runs.run_once("", raw)
+    real = study_runs.run_on_mpi("", raw | {"transport": "sync"})
+    assert (real.kinds, real.unconverged) == (simulated.kinds, simulated.unconverged)
+    assert real.taken.get("training") == simulated.taken.get("training")
+    assert real.rows or real.why.startswith("diverged: rank ")
+
+
 def test_a_published_table_is_repeated_beside_the_published_numbers(tmp_path, capsys, monkeypatch):
     figures = two_domains.STUDY.figures[:3]  # one run
     monkeypatch.setattr(two_domains, "STUDY", two_domains.STUDY._replace(figures=figures))
@@ -464,6 +493,15 @@ def test_mnist_is_the_same_in_each_form_and_nothing_else_is_taken_for_it(tmp_pat
     for wrong in ("other.npz", "missing.npz"):
         with pytest.raises(ConfigError, match=wrong):
             _mnist.MNIST.prepare(tmp_path / wrong, tmp_path / "never.npz")
+
+
+def test_a_table_without_screens_has_all_of_them(tmp_path, monkeypatch):
+    monkeypatch.setattr(command_of, "measure", lambda wanted, *_: {cell: (0.5,) for cell, _ in wanted})
+    board = leaderboard.Screens(leaderboard.SETTINGS, (1,), tmp_path / "all.csv")
+    command("leaderboard", "--table", str(board.file))
+    assert board.published().keys() == leaderboard.published().keys()
+    with pytest.raises(ConfigError, match="a folder that exists"):
+        command("leaderboard", "--table", str(tmp_path / "missing" / "all.csv"))
 
 
 def test_the_leaderboard_orders_by_places_under_the_worst_attack(tmp_path, monkeypatch, capsys):

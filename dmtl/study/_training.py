@@ -1,0 +1,159 @@
+"""How the ranks of a finished run have trained: their gradient steps, optimiser, step size and warm start.
+
+A round is no measure of training, because one method takes ten steps in it and another needs thirty rounds for one.
+A built-in method with a step size takes the steps that its settings ``steps`` and ``epochs`` say, or else one in each
+round. The exceptions are named here. Of a method that trains several models, the steps of one are counted. A test
+compares these counts with the gradients that each registered method asks of its task.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from statistics import fmean
+from typing import Any, NamedTuple, cast
+
+from dmtl.algorithms._auto.networks._median_pull import ADAM_STEP, MedianPull
+from dmtl.algorithms._auto.networks._validated_pull import ValidatedPull
+from dmtl.algorithms.common.solvers import Accelerated
+from dmtl.algorithms.coupled.local import Local
+from dmtl.algorithms.lifts.lifted import Lifted
+from dmtl.algorithms.local_steps.outer import InnerOuter
+from dmtl.algorithms.local_steps.steps import steps_of
+from dmtl.algorithms.one_model.gradient_tracking import CommonStep
+from dmtl.algorithms.regularised._replicated import Replicated
+from dmtl.algorithms.wrappers._personalised.method import Personalised
+from dmtl.algorithms.wrappers.personal import Personal
+from dmtl.algorithms.wrappers.streamed import Streamed
+from dmtl.algorithms.wrappers.tuned import Tuned
+from dmtl.algorithms.wrappers.until import Until
+from dmtl.algorithms.wrappers.wrapped import Wrapped
+from dmtl.core.lazy import is_instance_of
+from dmtl.core.node import Node, NodeState
+from dmtl.core.schedules import Schedule
+from dmtl.core.solved import Solved
+from dmtl.core.task import Smooth, Windowed
+from dmtl.core.types import Task, View
+from dmtl.experiment.plan import Plan
+
+__all__ = ["BY_CURVATURE", "OWN_SOLVER", "Training", "summarise_training"]
+
+OWN_SOLVER = "the method's own"
+BY_CURVATURE = "set by the curvature"
+_DESCENT = "gradient descent"
+_ADAM = "Adam"
+_INNER_SOLVES = ("regularised.shared_subspace:SharedSubspace", "regularised._factorised:Factorised")
+"""These have a step size for their basis, but solve for the coefficients."""
+
+
+class Training(NamedTuple):
+    """The training of a rank or of a run. What is not known, or does not apply, is None."""
+
+    optimiser: str = OWN_SOLVER
+    gradient_steps: int | None = None
+    step_size: Schedule | None = None
+    warm_start: str | None = None
+
+
+def summarise_training(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Training:
+    """Return the training of a run from its final states, with the mean number of steps and the largest step size."""
+    ranks = [_describe_rank(plan, node, state) for node, state in zip(nodes, states, strict=True)]
+    counts = [rank.gradient_steps for rank in ranks if rank.gradient_steps is not None]
+    sizes = [rank.step_size for rank in ranks if isinstance(rank.step_size, float)]
+    return Training(
+        optimiser=" or ".join(sorted({rank.optimiser for rank in ranks})),
+        gradient_steps=round(fmean(counts)) if counts else None,
+        step_size=max(sizes) if sizes else ranks[0].step_size,
+        warm_start=ranks[0].warm_start,
+    )
+
+
+def _describe_rank(plan: Plan, node: Node, final: NodeState) -> Training:
+    method = node.algorithm
+    task = node.task
+    state = final.model
+    rounds = final.view.round - plan.conditions.joins.get(node.view.rank, 0)
+    warm_start = "from an earlier run" if plan.config.start_from else None
+    while isinstance(method, Wrapped):
+        inner = method.inner
+        if isinstance(method, Personalised) and method.starts_alone:
+            warm_start = "from the model of learning alone"
+        elif isinstance(method, Tuned):
+            warm_start = "from the trials of --tune"
+            if not state.over:
+                return Training(warm_start=warm_start)
+            chosen = zip(method.paths, method.list_labels(state), strict=True)
+            inner, task = method.choice(tuple(path.labels.index(label) for path, label in chosen), True)
+            rounds -= state.began
+        elif isinstance(method, Until):  # The method rests while the ranks vote on the end.
+            rounds = min(rounds, state.round)
+        elif isinstance(method, Personal):
+            task = method.message_task(state, task)
+        elif isinstance(method, Streamed):
+            rounds = min(rounds, -(-task.training_rows // method.rows))
+            task = cast(Windowed, task).window(0, method.rows)
+        elif isinstance(method, CommonStep):  # The ranks first agree on a step size, and again if the graph changes.
+            if method.info.changes:
+                return Training(_DESCENT, None, BY_CURVATURE, warm_start)
+            rounds -= method.info.diameter
+        method = inner
+        state = state.inner
+    if _is_method(plan.method, "online.drom:DROM"):  # Its algorithms do not declare their step size.
+        return Training("dual averaging", rounds, plan.method.step_size, warm_start)
+    return _describe_method(method, state, task, node.view, max(rounds, 0))._replace(warm_start=warm_start)
+
+
+def _describe_method(method: Any, state: Any, task: Task, view: View, rounds: int) -> Training:
+    """Return the training of a method without wrappers that has had so many rounds."""
+    if not type(method).__module__.startswith("dmtl."):
+        return Training(OWN_SOLVER, method.steps_taken(state), method.step_size or None)
+    if isinstance(method, InnerOuter):
+        inner = method.inner(task, view)
+        optimiser = _DESCENT if inner.rule == "sgd" else _ADAM
+        return Training(optimiser, rounds * inner.number, _name_size(inner.step_size))
+    if type(method) is Replicated:  # Its subclass is the fast solver.
+        steps = max(rounds - method.info.diameter, 0) // max(len(method.info.roots), 1)
+        return Training("FISTA" if method.fast else "ISTA", steps, BY_CURVATURE)
+    if isinstance(method, Lifted) and not type(method.engine).__module__.endswith(".dadmm"):
+        return Training(_DESCENT, max(rounds - method.info.diameter, 0), BY_CURVATURE)
+    settings = method.method if isinstance(method, ValidatedPull) else getattr(method, "settings", method)
+    size = getattr(settings, "step_size", method.step_size)
+    if size == 0 or _solves_locally(method, state, task):
+        return Training()
+    counted = method.steps_taken(state)
+    steps = _count_steps(settings, state, task, view, rounds) if counted is None else int(counted)
+    if getattr(settings, "optimizer", "") == "adam" or (
+        isinstance(settings, MedianPull) and not isinstance(task, Smooth)
+    ):
+        return Training(_ADAM, steps, size or ADAM_STEP)
+    return Training(_DESCENT + " with momentum" * bool(getattr(settings, "momentum", 0)), steps, _name_size(size))
+
+
+def _name_size(size: Schedule | None) -> Schedule:
+    return BY_CURVATURE if size is None else size
+
+
+def _solves_locally(method: Any, state: Any, task: Task) -> bool:
+    """Return whether a method that has a step size does more than gradient steps on this task."""
+    if isinstance(method, Local):
+        has_solution = isinstance(task, Solved) and task.solution is not None
+        return bool(method.best or (method._learns_alone and method.step_size is None and has_solution))
+    if isinstance(method, Accelerated):
+        return method._is_accelerated and getattr(state, "ahead", ()) is not None
+    return any(_is_method(method, path) for path in _INNER_SOLVES)
+
+
+def _count_steps(settings: Any, state: Any, task: Task, view: View, rounds: int) -> int:
+    if _is_method(settings, "coupled.coordinate_descent:PrivateCoordinateDescent"):
+        return int(state.updates)
+    if _is_method(settings, "coupled.dada:Dada"):  # Some rounds update the graph.
+        return int(rounds - max(rounds - settings.warm_up, 0) // (settings.pace + 1))
+    steps = getattr(settings, "steps", None)
+    if epochs := getattr(settings, "epochs", None):
+        steps = steps_of(task, view, epochs, steps)
+    if _is_method(settings, "mixtures.fedem:FedEM") and settings.one:  # The components take turns.
+        rounds //= settings.components
+    return rounds * getattr(settings, "local_rounds", 1) * (1 if steps is None else steps)
+
+
+def _is_method(method: object, path: str) -> bool:
+    return is_instance_of(method, f"dmtl.algorithms.{path}")
