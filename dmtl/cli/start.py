@@ -28,8 +28,8 @@ from dmtl.runtime.local.forked import Forked, processes_for
 from dmtl.runtime.memory import keep_pages
 from dmtl.runtime.mpi.backend import MpiBackend
 from dmtl.runtime.mpi.world import is_rank, simulator_named
-from dmtl.runtime.observers import Message, Observer
-from dmtl.runtime.progress import Plateau, TimeLeft
+from dmtl.runtime.observers import LastSteps, Message, Observer
+from dmtl.runtime.progress import Plateau, TimeLeft, describe_last_steps
 from dmtl.runtime.run_files import RunFiles, RunningFiles
 from dmtl.runtime.runner import Runner
 
@@ -57,7 +57,7 @@ class Console(Observer):
         self._default_method = default_method
         self._of = "" if plan.config.stop else f" of {plan.config.rounds}"
         self._printed = monotonic()
-        self._time_left = TimeLeft(plan.config.rounds, bool(plan.config.stop))
+        self._time_left = TimeLeft(plan.config.rounds, bool(plan.config.stop), bool(plan.config.personalise))
         # Methods with stages leave their models as they are for many rounds, and must not be ended early.
         has_stages = plan.config.tune or plan.config.stream or plan.method.planned_rounds or plan.method.self_contained
         self._plateau = None if has_stages else Plateau(plan.topology.size, plan.byzantine)
@@ -100,6 +100,14 @@ class Console(Observer):
         if self._plateau and evaluation.round < self._plan.config.rounds and (sentence := self._plateau.describe()):
             say(sentence)
             self._plateau = None
+
+    def on_last_steps(self, progress: LastSteps) -> None:
+        """Go on with these lines while the ranks personalise their models."""
+        self._time_left.last_step_seconds = progress.seconds_left
+        is_due = 0 < progress.done < progress.total and monotonic() - self._printed > SECONDS
+        if is_due and not (self._quiet or sys.stderr.isatty()):
+            self._printed = monotonic()
+            say(describe_last_steps(progress))
 
 
 def start(settings: Settings, quiet: bool = False, resume: str = "", suggest: Callable[[], str] = str) -> int:

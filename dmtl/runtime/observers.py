@@ -17,7 +17,18 @@ from dmtl.results._defence_table import Influence
 from dmtl.results.recorder import observe
 from dmtl.runtime.evaluation import Evaluation
 
-__all__ = ["History", "Message", "Observer", "Outcome", "Reason", "RunWarning", "TrustLog", "Warner", "warn"]
+__all__ = [
+    "History",
+    "LastSteps",
+    "Message",
+    "Observer",
+    "Outcome",
+    "Reason",
+    "RunWarning",
+    "TrustLog",
+    "Warner",
+    "warn",
+]
 
 Reason = Literal["rounds", "goal", "time", "signal", "left", "death"]
 """why a run has ended: all rounds are done, its method has terminated, its seconds are over, a signal has stopped it,
@@ -48,6 +59,14 @@ class Message(NamedTuple):
     """whether even a quiet run shows it; any process may have such a one, and only the first has the others"""
 
 
+class LastSteps(NamedTuple):
+    """How far a process is with personalising its ranks and their silent twins."""
+
+    done: int
+    total: int
+    seconds_left: float
+
+
 class Observer:
     """Hears of a run; every method does nothing by default."""
 
@@ -56,6 +75,9 @@ class Observer:
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Take an evaluation."""
+
+    def on_last_steps(self, progress: LastSteps) -> None:
+        """Take the progress of personalising; while none is done, it is a prediction."""
 
     def on_message(self, message: Message) -> None:
         """Take a sentence for the user."""

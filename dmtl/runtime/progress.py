@@ -10,9 +10,9 @@ from time import monotonic
 from typing import Any
 
 from dmtl.runtime.evaluation import Evaluation
-from dmtl.runtime.observers import Observer
+from dmtl.runtime.observers import LastSteps, Observer
 
-__all__ = ["Plateau", "ProgressBar", "TimeLeft"]
+__all__ = ["Plateau", "ProgressBar", "TimeLeft", "describe_last_steps"]
 
 LONG = 1.0
 """seconds of a run after which its bar appears"""
@@ -31,12 +31,14 @@ _METRICS = {
 class TimeLeft:
     """Estimates the rest of a run from its speed since the first evaluation, which may be that of a resumed run."""
 
-    def __init__(self, rounds: int, may_stop: bool) -> None:
+    def __init__(self, rounds: int, may_stop: bool, personalises: bool = False) -> None:
         """With ``may_stop`` the run has a goal, and ``rounds`` are only its limit."""
         self._rounds = rounds
         self._may_stop = may_stop
         self._first: tuple[int, float] | None = None
         self._seconds = 0.0
+        self.last_step_seconds: float | None = None if personalises else 0.0
+        """The time of personalising after the rounds, or None while it is unknown."""
 
     def update(self, done: int, now: float) -> None:
         """Take note that so many rounds are done at that time."""
@@ -49,9 +51,21 @@ class TimeLeft:
         """Return a clause such as ", about 3 min left", or an empty string if there is no estimate."""
         if self._seconds <= 0:
             return ""
-        units = (("days", 86400), ("h", 3600), ("min", 60))
-        unit, length = next((pair for pair in units if self._seconds >= 2 * pair[1]), ("s", 1))
-        return f", {'up to' if self._may_stop else 'about'} {max(1, round(self._seconds / length))} {unit} left"
+        duration = _describe_duration(self._seconds + (self.last_step_seconds or 0.0))
+        proviso = " before personalising" if self.last_step_seconds is None else ""
+        return f", {'up to' if self._may_stop else 'about'} {duration} left{proviso}"
+
+
+def _describe_duration(seconds: float) -> str:
+    units = (("days", 86400), ("h", 3600), ("min", 60))
+    unit, length = next((pair for pair in units if seconds >= 2 * pair[1]), ("s", 1))
+    return f"{max(1, round(seconds / length))} {unit}"
+
+
+def describe_last_steps(progress: LastSteps) -> str:
+    """Return a line such as "personalising, 40 % done, about 9 s left"."""
+    percent = 100 * progress.done // progress.total
+    return f"personalising, {percent} % done, about {_describe_duration(progress.seconds_left)} left"
 
 
 class Plateau:
@@ -94,10 +108,12 @@ class Plateau:
 class ProgressBar(Observer):
     """A bar that disappears at the end; nothing unless standard error is a terminal and ``wanted()``."""
 
-    def __init__(self, rounds: int, wanted: Callable[[], bool], may_stop: bool = False) -> None:
+    def __init__(
+        self, rounds: int, wanted: Callable[[], bool], may_stop: bool = False, personalises: bool = False
+    ) -> None:
         """With ``may_stop`` the run has a goal, and ``rounds`` are only its limit."""
         self._rounds = 0 if may_stop else rounds
-        self._time_left = TimeLeft(rounds, may_stop)
+        self._time_left = TimeLeft(rounds, may_stop, personalises)
         self._wanted = wanted
         self._began = monotonic()
         self._done = 0
@@ -106,6 +122,20 @@ class ProgressBar(Observer):
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Show the round, the loss of the first node, and the time that is left."""
         self._time_left.update(evaluation.round, monotonic())
+        self._show_if_due()
+        if self._bar and evaluation.round > self._done:
+            self._done = evaluation.round
+            description = f"loss {evaluation.losses[0]:.4g}{self._time_left.describe()}"
+            self._bar.update(self._task, completed=self._done, description=description)
+
+    def on_last_steps(self, progress: LastSteps) -> None:
+        """Show how far personalising is."""
+        self._time_left.last_step_seconds = progress.seconds_left
+        self._show_if_due()
+        if self._bar and 0 < progress.done < progress.total:
+            self._bar.update(self._task, description=describe_last_steps(progress))
+
+    def _show_if_due(self) -> None:
         if self._bar is None and monotonic() - self._began >= LONG and self._wanted() and sys.stderr.isatty():
             # Not at the top: a batch job never needs it, and every rank would load it.
             from rich.console import Console
@@ -116,10 +146,6 @@ class ProgressBar(Observer):
             self._bar = Bar(*columns, console=Console(stderr=True), transient=True, redirect_stdout=False)
             self._bar.start()
             self._task = self._bar.add_task("", total=self._rounds or None)
-        if self._bar and evaluation.round > self._done:
-            self._done = evaluation.round
-            description = f"loss {evaluation.losses[0]:.4g}{self._time_left.describe()}"
-            self._bar.update(self._task, completed=self._done, description=description)
 
     def close(self) -> None:
         """Remove the bar."""

@@ -16,7 +16,7 @@ signals only if it is asked to, which the command line does.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from math import inf, isfinite
 from pathlib import Path
 from signal import Signals
@@ -88,7 +88,9 @@ class Runner:
         self.states: States = states or ()
         self.warnings: list[str] = []
         self._history = History() if history else None
-        bar = ProgressBar(plan.config.rounds, lambda: progress and self.backend.first, bool(plan.config.stop))
+        self._shows_progress = lambda: progress and self.backend.first
+        config = plan.config
+        bar = ProgressBar(config.rounds, self._shows_progress, bool(config.stop), bool(config.personalise))
         self._observers = [*observers, self._history, bar] if self._history else [*observers, bar]
         self._signals = signals
         self._ways = ways
@@ -136,13 +138,24 @@ class Runner:
                 self._begin(self._measures_attack and self.backend.plays_twin and needs_twin(self.plan))
                 if warning:  # Real sites have secrets of their own, so each speaks for itself.
                     self.tell(warning, warning=True, urgent=self.backend.first or not is_simulated)
-                self.advance(self.plan.config.rounds)
-                return self.finish()
+                with self._time_last_steps():
+                    self.advance(self.plan.config.rounds)
+                    return self.finish()
 
         if not self._check():
             return Outcome((), {}, tuple(self.warnings), "rounds", self.plan.config.rounds)
         outcome = self.backend.launch(self, work)
         return self._report_ending(outcome) if judge else outcome
+
+    def _time_last_steps(self) -> AbstractContextManager[None]:
+        """Return a block in which the observers hear of the progress of personalising, if anybody is shown it."""
+        if not (self.plan.config.personalise and self._shows_progress()):
+            return nullcontext()
+        from dmtl.runtime._last_step_clock import LastStepClock  # Other runs need not load the last step.
+
+        clock = LastStepClock(self.nodes, self._twin is not None, tuple(self._observers))
+        self._observers.insert(0, clock)
+        return clock.watch()
 
     def open(self) -> None:
         """Do all that comes before the first round, for a caller that then calls ``advance``."""

@@ -11,7 +11,11 @@ from types import SimpleNamespace
 import pytest
 
 import dmtl
+from dmtl.algorithms.wrappers._personalised.method import Personalised
 from dmtl.cli import start
+from dmtl.runtime import _last_step_clock
+from dmtl.runtime.observers import Observer
+from dmtl.runtime.runner import Runner
 
 BAR = """
 import dmtl, dmtl.runtime.progress
@@ -71,6 +75,46 @@ def test_a_batch_log_gets_a_plain_line_every_few_seconds(capsys, monkeypatch):
 @pytest.mark.parametrize("who", [{"quiet": True}, {"first": False}])
 def test_a_quiet_rank_and_all_but_the_first_print_nothing(capsys, monkeypatch, who):
     assert shown(capsys, monkeypatch, **who) == []
+
+
+PERSONALISED = {"data": "synthetic:features=3", "algorithm": "laplacian", "screen": "median", "personalise": True}
+
+
+def test_an_estimate_without_the_last_step_says_so(capsys, monkeypatch):
+    assert shown(capsys, monkeypatch, **PERSONALISED)[0].endswith("about 44 s left before personalising")
+
+
+@pytest.mark.parametrize(("byzantine", "steps"), [([], 50), ([7], 100)])
+def test_the_last_step_is_predicted_shown_and_taken_once(capsys, monkeypatch, byzantine, steps):
+    """On this clock a round takes six seconds and a last step one. An attacker adds the steps of the silent twin."""
+    settings = {**PERSONALISED, "ranks": 50, "rounds": 3, "eval_every": 1, "byzantine": byzantine}
+    quiet = Runner(dmtl.plan(dmtl.load(settings)), progress=False).run()
+    now = [0]
+    personalise = Personalised._personalise
+
+    def take_a_second(*arguments):
+        now[0] += 1
+        return personalise(*arguments)
+
+    class SlowRounds(Observer):
+        def on_evaluation(self, evaluation):
+            now[0] += 6 * (evaluation.round > 0)
+
+    monkeypatch.setattr(Personalised, "_personalise", take_a_second)
+    for module in (start, _last_step_clock):
+        monkeypatch.setattr(module, "monotonic", lambda: now[0])
+    plan = dmtl.plan(dmtl.load(settings))
+    console = start.Console(plan, SimpleNamespace(first=True), quiet=False)
+    outcome = Runner(plan, observers=[SlowRounds(), console], measures_attack=True).run()
+
+    lines = [line for line in capsys.readouterr().err.splitlines() if line.endswith(" s left")]
+    assert lines[0].startswith("dmtl: round 2 of 3,")
+    assert lines[0].endswith(f"about {6 + steps} s left")
+    assert lines[1:] == [
+        f"dmtl: personalising, {100 * done // steps} % done, about {steps - done} s left" for done in range(6, steps, 6)
+    ]
+    assert now[0] == 3 * 6 + steps + 1  # One rank has tried the step early.
+    assert [state.x.tobytes() for state in outcome.states] == [state.x.tobytes() for state in quiet.states]
 
 
 def test_a_terminal_shows_a_bar_for_a_long_run_of_the_library_too():

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, cast
 
@@ -16,10 +18,23 @@ from dmtl.core._batched.values import count_nodes, each, from_batch
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Algorithm, Inbox, Mask, Mat, Mix, Task, Vec, View
 
-__all__ = ["Personalised", "State"]
+__all__ = ["Personalised", "State", "watch_last_steps"]
 
 _MOST_SHARED = 2**23
 """The most pairs of features, over all tasks of a process, whose matrices are kept for the silent twin."""
+
+_Watch = Callable[[], AbstractContextManager[None]]
+_watch: ContextVar[_Watch] = ContextVar("watch", default=nullcontext)
+
+
+@contextmanager
+def watch_last_steps(watch: _Watch) -> Iterator[None]:
+    """Take each last step of this block inside ``watch()``, by which a runner shows progress; methods have no clock."""
+    token = _watch.set(watch)
+    try:
+        yield
+    finally:
+        _watch.reset(token)
 
 
 class State(NamedTuple):
@@ -114,7 +129,11 @@ class Personalised(Wrapped[State]):
             return state._replace(is_finished=True)
         if nodes := count_nodes((task,)):  # Least squares is fitted faster for many tasks at once.
             fit_once(from_batch(task, nodes), self.local_fits)
-        return state._replace(x=each(self._personalise, state._replace(inner=None), task), is_finished=True)
+        return state._replace(x=each(self._take_last_step, state._replace(inner=None), task), is_finished=True)
+
+    def _take_last_step(self, state: State, task: Likelihood) -> Vec:
+        with _watch.get()():
+            return self._personalise(state, task)
 
     def _fit_alone(self, task: Task) -> LocalFit:
         """Return the local fit, with room for what the twin would otherwise derive from it again."""
