@@ -65,8 +65,8 @@ class Stopwatch:
         return call
 
     def find_median(self, name: str) -> float:
-        """Return the seconds of the median call."""
-        return sorted(self.calls[name])[len(self.calls[name]) // 2]
+        """Return the seconds of the median call, or 0 if there was none."""
+        return sorted(self.calls[name] or [0.0])[len(self.calls[name]) // 2]
 
 
 def main(folder: Path) -> None:
