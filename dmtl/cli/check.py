@@ -27,6 +27,7 @@ from dmtl.cli._programs import ompi_info, output
 from dmtl.cli._resilience import screen_lines
 from dmtl.cli._rules import agreement_sections
 from dmtl.cli.topology import describe_components, graph_lines
+from dmtl.core._decision import Decision, Notice
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._checked_run import hash_data, vary
 from dmtl.experiment._defence.auto_screen import is_auto
@@ -84,7 +85,7 @@ def _plan_as_run(config: Config, ranks: int, is_forced: bool) -> Plan:
         with suppress(ConfigError):
             unforced = _plan_alone(msgspec.structs.replace(config, force=False), ranks)
             forced = _plan_alone(msgspec.structs.replace(config, screen=unforced.config.screen), ranks)
-            return vary(forced, notes=unforced.notes)
+            return vary(forced, notes=unforced.notes, decisions=unforced.decisions)
     return _plan_alone(config, ranks)
 
 
@@ -104,6 +105,7 @@ def examine(plan: Plan, b: int | None = None, hosts: int = 1) -> dict[str, list[
     shares = [measure(plan, rank) for rank in range(plan.topology.size)]
     return {
         "run": _run_lines(plan, shares),
+        "decisions": [_decision_line(decision) for decision in plan.decisions],
         "graph": [*graph_lines(plan.topology), *_honest_lines(plan)],
         "screen and Byzantine ranks": screen_lines(plan),
         **agreement_sections(plan, b),
@@ -118,6 +120,14 @@ def examine(plan: Plan, b: int | None = None, hosts: int = 1) -> dict[str, list[
 def cores() -> int:
     """Return the number of cores that this process may use."""
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def _decision_line(decision: Decision) -> Line:
+    """Report a decision. One that stands among the notes or the warnings is repeated only in JSON."""
+    value = decision.value
+    text = "+".join(map(spec_text, value)) if decision.setting == "screen" else "none" if value is None else value
+    record = {"value": value, "reason": decision.reason, "overruled": decision.overruled}
+    return Line(decision.setting, record, f"{text}: {decision.reason}" if decision.notice is Notice.CHECK else "")
 
 
 def _honest_lines(plan: Plan) -> list[Line]:

@@ -1,4 +1,4 @@
-"""The base classes of learning methods.
+"""The base class of learning methods. ``_method`` has the part that the planner reads.
 
 Shapes use these letters: ``d`` parameters of a model, ``f`` vectors in a message, ``k_in`` and ``k_out`` incoming and
 outgoing neighbours.
@@ -6,24 +6,22 @@ outgoing neighbours.
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from abc import abstractmethod
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from math import inf
-from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast
+from typing import Any, ClassVar, Generic, Protocol, TypeVar, cast
 
 import numpy as np
 
-from dmtl.core._claim import Claim, ForceLimit
-from dmtl.core._component import Component, default
-from dmtl.core._convergence import Convergence
+from dmtl.core._component import default
 from dmtl.core._inference import Caution, Inference
 from dmtl.core._joint import GatherHashes, JointRounds
+from dmtl.core._method import Method
 from dmtl.core._mix import Mix
-from dmtl.core._needs import Needs, Recovery, Sharing
+from dmtl.core._needs import Needs, Recovery
 from dmtl.core.arrays import Block, Mat, Vec
 from dmtl.core.messages import Inbox, View
-from dmtl.core.schedules import Schedule
 from dmtl.core.task import Task
 
 __all__ = ["Algorithm", "Method", "Mix", "ModelState", "Needs", "Recovery", "S"]
@@ -38,246 +36,6 @@ class ModelState(Protocol):
 
 
 S = TypeVar("S", bound=ModelState)
-
-
-class Method(Component, ABC):
-    """The properties of a method that follow from its settings alone, before there is a graph or a task."""
-
-    __slots__ = ()
-
-    strengths: ClassVar[tuple[str, ...]] = ("strength",)
-    """The names of the hyperparameters that control how strongly tasks are coupled. A method need not have them."""
-    restless: ClassVar[bool] = False
-    """Whether its models never converge exactly, because it makes random choices or its steps do not vanish."""
-    steps_anywhere: ClassVar[bool] = False
-    """Whether it has a default step size even for tasks without a Lipschitz constant."""
-    holds_out: ClassVar[bool] = False
-    """Whether it validates models on held-out rows if a rank has some, so that rows are held out by default."""
-    planned_rounds: ClassVar[int] = 0
-    """The rounds after which it is finished, whatever ranks send. With 0, it runs until convergence."""
-    self_contained: ClassVar[bool] = False
-    """Whether it has its own screen and learns its own ridge, so that there is nothing to choose or to tune."""
-    _default_rounds: ClassVar[int] = 0
-    """The length of a run without ``rounds``, for a method that trains networks, whose loss falls for ever."""
-    _learns_alone: ClassVar[bool] = False
-    """Whether it is the baseline without cooperation."""
-    _uses_halves: ClassVar[bool] = True
-    """Whether it, or a screen with it, may ask for the two halves of the training rows. Drawing them takes time."""
-    _preferred_screen: ClassVar[str] = ""
-    """What ``--screen auto`` tries first where tasks differ; 'average' if its own defence needs no screen."""
-    _screen_for_few_rows: ClassVar[str] = ""
-    """The screen that it tries first where tasks cannot spare rows on which to judge messages."""
-    _screens_only_models: ClassVar[bool] = False
-    """Whether a screen gets only models of the task, although a message has several vectors."""
-    _absorbs_task_level_effects: ClassVar[bool] = False
-    """Whether its intercepts take most of the effect of a column that is constant within each task."""
-    _sends_step_count: ClassVar[bool] = False
-    """Whether its messages carry a number of local steps, which a screened run limits; see `_limit_steps`."""
-    _outlasts_stream: ClassVar[bool] = False
-    """Whether a rank goes on exchanging messages after the last row of its stream, so that sums stay complete."""
-    _has_certificate: ClassVar[bool] = False
-    """Whether its ranks can bound the optimality gap."""
-
-    @default
-    def _sharing(self) -> Sharing:
-        """What one rank learns from the others."""
-        return Sharing.VECTORS
-
-    @default
-    def _personalises(self) -> bool:
-        """Whether it weighs each model against learning alone by itself, so that ``--personalise`` adds nothing."""
-        return False
-
-    @default
-    def _convergence(self) -> Convergence:
-        """What the test of convergence and the trials of tuning need to know of it."""
-        return Convergence()
-
-    @default
-    def _is_accelerated(self) -> bool:
-        """Whether its settings ask for a solver that is faster than gradient steps."""
-        return False
-
-    @default
-    def _is_asynchronous(self) -> bool:
-        """Whether its ranks relay versioned records and wait for none, so that they cannot vote on the end."""
-        return False
-
-    @default
-    def _force_limit(self) -> ForceLimit | None:
-        """How it can limit the force of each neighbour, or None if it cannot."""
-        return None
-
-    @default
-    def _trains_private_layers(self) -> bool:
-        """Whether it trains the layers of ``--private`` itself, so that they need no step size."""
-        return False
-
-    @default
-    def _amplifies(self) -> bool:
-        """Whether it adds up the results of its screen, as gradients, in a momentum or in a correction."""
-        return False
-
-    @default
-    def needs(self) -> Needs:
-        """Its requirements on the task, the graph and the transport."""
-        return Needs.NOTHING
-
-    @default
-    def recovery(self) -> Recovery:
-        """What the survivors do when a rank dies. The default follows from `needs`."""
-        if Needs.STATIC in self.needs:
-            return Recovery.REPEATS
-        return Recovery.RESTARTS if Needs.DOUBLY_STOCHASTIC in self.needs else Recovery.GOES_ON
-
-    @default
-    def step_size(self) -> Schedule | None:
-        """The step size. None means 1 / L, with L the Lipschitz constant of the gradient; 0 means that it has none."""
-        return 0.0
-
-    @default
-    def consensus(self) -> bool:
-        """Whether it averages towards one common model, so that damping the average does not change its limit."""
-        return False
-
-    @default
-    def alternates(self) -> bool:
-        """Whether it sends a different quantity in each round, so that differences between messages stay large."""
-        return False
-
-    @default
-    def tolerates_loss(self) -> bool:
-        """Whether lost messages leave its limit unchanged, although it cannot use stale ones."""
-        return False
-
-    @default
-    def needs_held_out(self) -> bool:
-        """Whether the method itself, and not its screen, requires held-out rows to validate models."""
-        return False
-
-    @default
-    def divides_rows(self) -> bool:
-        """Whether each vector of a message is a model for a subset of the rows; see ``judging_tasks``."""
-        return False
-
-    @default
-    def _offers_halves(self) -> bool:
-        """Whether the tasks on which a screen judges have two halves of their rows, if the rank's task has."""
-        return not self.divides_rows
-
-    @default
-    def renormalises(self) -> bool:
-        """Whether the weight of a silent neighbour is spread over all other weights, instead of added to the own one.
-
-        The survivors of a failure then still reach consensus, but a rank counts less the more neighbours it has lost.
-        """
-        return False
-
-    @default
-    def stable_between(self) -> tuple[float, float]:
-        """The range of the mixing matrix's eigenvalues, other than 1, in which the method does not diverge."""
-        return -1.0, 1.0
-
-    @default
-    def needs_plain_links(self) -> bool:
-        """Whether its momentum or corrections can diverge unless links are plain; see `for_links`."""
-        return False
-
-    def for_links(self, plain_links: bool) -> Self:
-        """Choose defaults that suit the links of the run.
-
-        Parameters
-        ----------
-        plain_links : bool
-            Whether all links go both ways, are active in every round, and have no coarse compressor.
-
-        Returns
-        -------
-        Method
-            The method with these defaults.
-        """
-        return self
-
-    def _bind_to_graph(self, info: Any) -> Method:
-        """Return the method for the undirected graph that this ``GraphInfo`` describes."""
-        return self
-
-    def _for_incomplete_rounds(self) -> Self:
-        """Return the form of the method that suits a run in which messages may be late or missing."""
-        return self
-
-    def _choose_solver(self, is_exact: bool) -> Self:
-        """Return the method with its fastest safe solver. A run ``is_exact`` if messages and gradients are."""
-        return self
-
-    def _count_trial_rounds(self, task: Task, is_warm: bool) -> int:
-        """Return the rounds after which ``--tune`` can judge a setting, or 0 if it must converge first."""
-        return 0
-
-    def _for_attackers(self, has_screen: bool, attackers: int) -> Self:
-        """Return the method with its defaults for a run in which no rank has more Byzantine neighbours than these."""
-        return self
-
-    def _limit_steps(self, count_batches: Callable[[], int]) -> Self:
-        """Return the method with a limit on the steps in a message, given the most batches in an epoch of any rank."""
-        return self
-
-    def _for_fixed_rows(
-        self, tasks: Sequence[Task], rounds: int, is_open: Callable[[str], bool]
-    ) -> tuple[Self, list[str]]:
-        """Return the method for a run without a stream, and the sentences that say what has become of it.
-
-        ``tasks`` and ``rounds`` are those that the user has given, if any. It may change a setting that ``is_open``.
-        """
-        return self, []
-
-    def _object_to_stream(self, name: str) -> str:
-        """Return the error message if its settings rule out ``--stream``, or an empty string."""
-        return ""
-
-    def _unwrap(self) -> Method:
-        """Return the method inside the wrappers for private layers and streams."""
-        return self
-
-    def _for_repetition(self, steps_jointly: bool) -> Self:
-        """Return the settings with which a second run takes the same rounds as one that ``steps_jointly`` or not."""
-        return self
-
-    def _screened_form(self) -> Self | None:
-        """Return the method with the defence that ``--screen auto`` turns on, or None if it has no such form."""
-        return None
-
-    def _declare_bound(self) -> Claim | None:
-        """Return what bounds an attack over a whole run, for a method that reads the messages itself."""
-        return None
-
-    def exposure(self) -> str:
-        """Describe the harm that a Byzantine rank can do despite the screen, and how to avoid it.
-
-        Returns
-        -------
-        str
-            The rest of a warning that begins with the method's name. It is empty if the method has a defence.
-        """
-        # A method that relies on the spectrum of the graph takes exact averages, so one wrong message reaches all.
-        if Needs.STATIC in self.needs:
-            return "has no defence: a malicious or missing message spoils every average."
-        if Needs.UNSCREENED in self.needs:
-            return "asks no screen and states no defence of its own."
-        return ""
-
-    def broken_sum(self) -> str:
-        """Describe an invariant that a screen or a Byzantine rank breaks permanently, and how to avoid that.
-
-        Returns
-        -------
-        str
-            The rest of a warning that begins with the method's name. It is empty if there is no such invariant.
-        """
-        # Columns that sum to one preserve the sum over all ranks, and a screen changes these column sums.
-        if Needs.DOUBLY_STOCHASTIC in self.needs:
-            return "keeps a sum over all ranks that a malicious message or a screen breaks, and the error stays."
-        return ""
 
 
 class Algorithm(Method, Generic[S]):
@@ -598,6 +356,10 @@ class Algorithm(Method, Generic[S]):
     def _joint_rounds(self) -> type[JointRounds] | None:
         """Return what takes the rounds of all nodes of a process at once, or None if each node takes its own."""
         return None
+
+    def _count_trial_rounds(self, task: Task, is_warm: bool) -> int:
+        """Return the rounds after which ``--tune`` can judge a setting, or 0 if it must converge first."""
+        return 0
 
     def _count_messages(self, rounds: int) -> int:
         """Return how many messages a link that is always active carries in so many rounds."""

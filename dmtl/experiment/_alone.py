@@ -8,6 +8,7 @@ from contextlib import suppress
 import numpy as np
 
 from dmtl.algorithms.coupled.local import Local
+from dmtl.core._decision import list_changes
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.node import Node
@@ -34,7 +35,9 @@ def plan_local(local: Local, draft: Draft) -> Plan:
     if is_network and local == Local() and not draft.config.stream:
         from dmtl.algorithms._auto.networks._median_pull import MedianPull  # Only networks need that package.
 
-        return draft.assemble(Local(steps=MedianPull().steps, optimizer="adam"))
+        method = Local(steps=MedianPull().steps, optimizer="adam")
+        changes = list_changes(local, method, "'local' trains a neural network as 'median-pull' does.")
+        return draft._replace(settings=draft.settings.record(changes)).assemble(method)
     return draft.assemble(local)
 
 

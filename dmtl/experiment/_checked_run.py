@@ -20,6 +20,8 @@ from numpy.typing import NDArray
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.wrappers.tuned import Choice
+from dmtl.core._decision import Decision
+from dmtl.core._needs import Sharing
 from dmtl.core.node import Node
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Algorithm, Compressor, Mat, Method, Screen, Vec
@@ -27,6 +29,7 @@ from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
 from dmtl.experiment._caches import once
+from dmtl.experiment._decisions import Settings
 from dmtl.experiment._defence.bounds import starts_alone
 from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
 from dmtl.experiment._rank_tasks import RankTasks, TaskCache
@@ -50,7 +53,7 @@ from dmtl.tasks.rows import Rescalable
 if TYPE_CHECKING:
     from dmtl.experiment._tuning_grid import Indices, TuningGrid
 
-__all__ = ["Plan", "choose_rounds", "datasets_of", "hash_data", "tasks_of", "vary"]
+__all__ = ["Plan", "choose_rounds", "datasets_of", "hash_data", "settings_of", "tasks_of", "vary", "with_settings"]
 
 
 @dataclass(frozen=True)
@@ -111,6 +114,11 @@ class Plan:
         What bounds the influence of Byzantine ranks over the whole run.
     weakness : str, default=""
         Why nothing does. Both are empty for a run that has neither Byzantine ranks nor ``screen="auto"``.
+    request : Config, optional
+        The configuration as the user has given it.
+    decisions : tuple, default=()
+        A record for each setting that the planner has decided, with the fields ``setting``, ``value`` and ``reason``.
+        Its field ``overruled`` is the other value that the user had stated, or None.
 
     Examples
     --------
@@ -147,6 +155,8 @@ class Plan:
     inferences: tuple[str, ...] = ()
     guarantee: str = ""
     weakness: str = ""
+    request: Config | None = None
+    decisions: tuple[Decision, ...] = ()
 
     @property
     def held(self) -> tuple[int, ...]:
@@ -406,7 +416,8 @@ class Plan:
         if held_out not in datasets:
             centred = isinstance(self.task, Rescalable) and self.task.centred
             transforms = (self.byzantine, self.shift, self.features)
-            has_halves = self.method._uses_halves or bool(self.byzantine)
+            # Drawing the halves takes time, and the mixed model never asks for them.
+            has_halves = self.method._sharing is not Sharing.SEALED_SUMMARIES or bool(self.byzantine)
             datasets[held_out] = Datasets(
                 self.config, self.pool, self.rows, *transforms, self.own, self.apart, centred, has_halves
             )
@@ -514,6 +525,16 @@ def vary(plan: Plan, **changes: Any) -> Plan:
     changed = replace(plan, **changes)
     vars(changed)["_cache"] = plan._cache
     return changed
+
+
+def settings_of(plan: Plan) -> Settings:
+    """Return the request and the decisions of a plan."""
+    return Settings(plan.request or plan.config, plan.config, plan.decisions)
+
+
+def with_settings(plan: Plan, settings: Settings, **changes: Any) -> Plan:
+    """Return a copy of a plan with further decisions, and perhaps other ``changes``. It shares the plan's cache."""
+    return vary(plan, config=settings.config, decisions=settings.decisions, **changes)
 
 
 @once

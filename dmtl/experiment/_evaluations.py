@@ -13,13 +13,16 @@ import numpy as np
 
 from dmtl.core.types import Vec
 from dmtl.data.split import is_training
-from dmtl.experiment._checked_run import Plan, datasets_of
+from dmtl.experiment._checked_run import Plan, datasets_of, settings_of, with_settings
 from dmtl.experiment.config import Config
+from dmtl.experiment.stages.data import GivenTasks
 from dmtl.tasks._cnn import CNN, LOSS_ROWS
 from dmtl.tasks.torch import Torch
 
-__all__ = ["space_evaluations"]
+__all__ = ["decide_evaluations"]
 
+CROWD = 1000
+"""From this many ranks on, a run evaluates a fifth as often, because one evaluation costs several rounds."""
 _SHARE = 1 / 5
 """The largest share of a run's work that goes into evaluations, unless those of its start and its end need more."""
 _GRADIENT_COST = 2
@@ -28,7 +31,20 @@ _CHEAP_ROWS = 1000
 """A module of the user's own on so few rows is evaluated as often as any other model."""
 
 
-def space_evaluations(plan: Plan, config: Config) -> int:
+def decide_evaluations(plan: Plan) -> Plan:
+    """Fill in the rounds between two evaluations, once the length of the run is known. It may be a collective call."""
+    if plan.config.eval_every:
+        return plan
+    interval = _space_evaluations(plan, plan.config)
+    if plan.topology.size >= CROWD and not isinstance(plan.task, GivenTasks):
+        interval *= 5
+    reason = "a run has about 50 evaluations, and fewer if they are costly."
+    if not interval:
+        reason = "evaluations become ever rarer, because the length of the run is not known."
+    return with_settings(plan, settings_of(plan).decide("eval_every", interval, reason))
+
+
+def _space_evaluations(plan: Plan, config: Config) -> int:
     """Return the rounds between two evaluations of a run with the final ``config``. It may be a collective call."""
     if not (config.every and (plan.pool.image_shape or isinstance(plan.task, CNN | Torch))):
         return config.every

@@ -7,30 +7,33 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from dmtl._inputs.advice import advise
+from dmtl.core._decision import Notice
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method
+from dmtl.experiment._decisions import Settings
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.settings import SPEC_KEYS
 from dmtl.experiment.specs import Explained
 from dmtl.formats.table import FIRST_FORMAT_WITH_HONEST_RANK
 
-__all__ = ["check_honest_rank", "list_explanations", "log_inferences", "with_default_attack"]
+__all__ = ["check_honest_rank", "decide_attack", "list_explanations", "log_inferences"]
 
 _SIGNING = ("auto", "mixed-model", "empirical-bayes")
 """These methods may sign what they send, so that a message with flipped signs would merely be invalid."""
 
 
-def with_default_attack(config: Config, method: Method) -> Config:
+def decide_attack(settings: Settings, method: Method) -> Settings:
     """Give Byzantine ranks that have neither attack nor poison an attack that can act on the method."""
+    config = settings.config
     if all(group.attack or group.poison for group in config.byzantine):
-        return config
+        return settings
     may_sign = config.algorithm["name"] in _SIGNING or method._sharing is Sharing.SIGNED_MODELS
     name = "forge" if may_sign else "sign-flip"
-    sentence = f"the attack is {name!r}, the default for {config.algorithm['name']!r}; {advise('attack')} sets another."
-    attack = Explained({"name": name}, sentence)
+    reason = f"the attack is {name!r}, the default for {config.algorithm['name']!r}; {advise('attack')} sets another."
+    attack = {"name": name}
     groups = [group if group.attack or group.poison else replace(group, attack=attack) for group in config.byzantine]
-    return replace(config, byzantine=groups)
+    return settings.decide("byzantine.attack", name, reason, Notice.LOG).spell_out(byzantine=groups)
 
 
 def check_honest_rank(config: Config) -> None:

@@ -2,38 +2,65 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
+from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Method, Needs, Task
-from dmtl.experiment.config import Config, true_format
+from dmtl.core.types import Method, Needs
+from dmtl.experiment._decisions import Settings
+from dmtl.experiment._defence.auto_screen import asks_screen, is_auto
+from dmtl.experiment._situation import Situation
+from dmtl.experiment.config import Config
 from dmtl.experiment.registry import BUILTIN
-from dmtl.experiment.specs import NESTED_KINDS, make, settings
+from dmtl.experiment.specs import NESTED_KINDS, make
+from dmtl.experiment.specs import settings as list_settings
 from dmtl.experiment.termination import certifies
-from dmtl.formats.table import FIRST_FORMAT_WITH_PERSONALISING
 
-__all__ = ["PERSONALISING_NOTE", "can_advise", "choose_personalising"]
+__all__ = ["can_advise", "decide_personalising"]
 
-PERSONALISING_NOTE = "--screen auto personalises each task's model at the end; --no-personalise turns that off."
+_NOTE = "--screen auto personalises each task's model at the end; --no-personalise turns that off."
 _LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
 _MOST_FEATURES = 4000
 _MOST_FEATURES_UNASKED = 1000
 """The last step decomposes a matrix of all pairs of features, which beyond this can take longer than the rounds."""
 
 
-def choose_personalising(
-    config: Config, method: Method, tasks: Sequence[Task], features: int, is_advisable: bool
-) -> bool:
-    """Return whether to personalise. Raises CompatibilityError if the user asks for it where it cannot be done.
+def decide_personalising(settings: Settings, method: Method, situation: Situation) -> Settings:
+    """Decide whether to personalise. Raises CompatibilityError if the user asks for it where it cannot be done."""
+    config = settings.config
+    rules = situation.rules
+    if not rules.protects_all_methods:
+        method = situation.requested_method
+    if config.personalise:
+        if obstacle := _find_obstacle(config, method, situation):
+            raise CompatibilityError(f"--personalise {obstacle}. Leave it out.")
+        return settings
+    # Off is stored as None, so that such a run has the digest that it had before there was this setting.
+    if config.personalise is False or not is_auto(config):
+        return settings.spell_out(personalise=None)
+    is_only_defence = rules.protects_all_methods and _lacks_defence(method, situation)
+    if not (is_only_defence or rules.prefers_personalising(config, situation.tasks_differ)):
+        return settings.decide("personalise", None, "the ranks share one task, so their models are not personalised.")
+    proposal = settings
+    if is_only_defence and certifies(config.stop):
+        reason = "the last step, which is this method's only defence, replaces the models that it would certify."
+        proposal = proposal.decide("stop", "", reason)
+    if obstacle := _find_obstacle(proposal.config, method, situation):
+        return settings.decide("personalise", None, f"personalising {obstacle}.")
+    return proposal.decide("personalise", True, _NOTE, Notice.LOG)
 
-    ``tasks`` are those that the user has passed in, if any, and otherwise the rows have so many ``features``. It
-    ``is_advisable`` if dmtl chooses the screen and prefers the last step for these tasks.
-    """
-    is_chosen = config.personalise is None and is_advisable and true_format(config) >= FIRST_FORMAT_WITH_PERSONALISING
-    if not (config.personalise or is_chosen):
-        return False
+
+def _lacks_defence(method: Method, situation: Situation) -> bool:
+    """Return whether a method has no defence of its own, and would not call a screen either."""
+    return not asks_screen(method, situation.info) and bool(situation.bind(method).exposure())
+
+
+def _find_obstacle(config: Config, method: Method, situation: Situation) -> str:
+    """Return a clause that says why a run cannot personalise, or an empty string."""
+    tasks = situation.tasks
+    features = situation.features
     is_linear = (config.task or {}).get("name") in _LOSSES
     if tasks:
         rows = [task._observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks]
@@ -48,10 +75,7 @@ def choose_personalising(
         f"would replace the models that --stop {config.stop} certifies": certifies(config.stop),
         f"takes at most {most_features:,} features, and there are {features:,}": features > most_features,
     }
-    obstacle = next((text for text, is_present in obstacles.items() if is_present), "")
-    if obstacle and config.personalise:
-        raise CompatibilityError(f"--personalise {obstacle}. Leave it out.")
-    return not obstacle
+    return next((text for text, is_present in obstacles.items() if is_present), "")
 
 
 def can_advise(stored: Mapping[str, Any]) -> bool:
@@ -63,7 +87,7 @@ def can_advise(stored: Mapping[str, Any]) -> bool:
     name = algorithm.get("name", "")
     if name not in BUILTIN["algorithm"]:
         return not algorithm.get("screened")  # It may be a subclass of a screened penalty.
-    types = settings("algorithm", name)
+    types = list_settings("algorithm", name)
     try:  # A penalty may be the user's own.
         method = make("algorithm", {key: one for key, one in algorithm.items() if types.get(key) not in NESTED_KINDS})
     except ConfigError:

@@ -9,6 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.text import list_some
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Method, Vec
 from dmtl.data.collective import OwnRanks
@@ -29,7 +30,8 @@ def warn_of_task_level_columns(
 
     ``own`` is given if the pool has the rows of this process only. All processes then call this function together.
     """
-    if not method._absorbs_task_level_effects or len(rows) < 2:
+    absorbs_effects = is_instance_of(method, "dmtl.algorithms._auto.wide.empirical_bayes:EmpiricalBayes")
+    if not absorbs_effects or len(rows) < 2:
         return []
     if isinstance(task, GivenTasks):
         linear = [one for one in task.tasks if isinstance(one, LinearTask)]

@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.regularised._alternating import Alternating
 from dmtl.algorithms.regularised._replicated import Replicated
+from dmtl.core._decision import Decision, Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.random import Purpose, stream
 from dmtl.core.task import Task, TaskSettings
@@ -37,12 +38,10 @@ _USUAL_ROUNDS = 5000
 _NO_FOLD = -1
 
 
-def choose_folds(
-    config: Config, method: Method, info: GraphInfo, has_byzantine: bool, screen: Screen
-) -> tuple[int | None, list[str]]:
-    """Return the setting ``tune_folds`` and any warning, from the settings as the user has given them."""
-    if not config.tune or true_format(config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
-        return None, []
+def choose_folds(config: Config, method: Method, info: GraphInfo, has_byzantine: bool, screen: Screen) -> Decision:
+    """Decide the setting ``tune_folds`` of a run with ``--tune``."""
+    if true_format(config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
+        return Decision("tune_folds", None, "settings of this format are tuned on one split.")
     bound = method if info.topology.directed else method._bind_to_graph(info)
     has_sums = Needs.STATIC in bound.needs
     obstacles = {
@@ -55,13 +54,14 @@ def choose_folds(
     if config.tune_folds:
         if obstacle and config.tune_folds > 1:
             raise CompatibilityError(f"--tune-folds {config.tune_folds} does not work with {obstacle}. Give 1.")
-        return config.tune_folds, []
+        return Decision("tune_folds", config.tune_folds, "these folds were asked for.")
     loss = config.task or {}
     is_convex = loss.get("name") in _CONVEX_LOSSES and not loss.get("batch")
     convergence = method._convergence
     is_penalty = convergence.cross_validates and not method.planned_rounds
     if obstacle or config.held_out or info.topology.directed or not (is_convex and is_penalty):
-        return 1, []
+        reason = "--tune uses one split; folds are for convex penalties without attackers, screens or held-out rows."
+        return Decision("tune_folds", 1, reason)
     needed = _USUAL_STEPS * max(len(info.roots), 2) if has_sums else _USUAL_ROUNDS
     if convergence.usual_steps:
         needed = convergence.usual_steps * convergence.averages_per_step * len(info.roots)
@@ -70,8 +70,8 @@ def choose_folds(
             f"{config.rounds} rounds are too few for cross-validation, so --tune makes short trials on one split, "
             "which can choose badly. Leave out --rounds."
         )
-        return 1, [warning]
-    return _FOLDS, []
+        return Decision("tune_folds", 1, warning, Notice.WARNING)
+    return Decision("tune_folds", _FOLDS, "--tune cross-validates a convex penalty.")
 
 
 def choose_trial_solver(algorithm: Algorithm[Any]) -> Algorithm[Any]:

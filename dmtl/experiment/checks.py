@@ -14,7 +14,8 @@ from typing import Any, cast
 import numpy as np
 
 from dmtl._inputs.kinds import Kind, mark
-from dmtl.algorithms.wrappers.certified import CertifiedStop
+from dmtl.algorithms.wrappers.certified import Certified, CertifiedStop
+from dmtl.algorithms.wrappers.streamed import Serving
 from dmtl.algorithms.wrappers.until import SETTLED
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown
@@ -50,7 +51,7 @@ from dmtl.experiment.config import Config
 from dmtl.experiment.registry import methods_without, tasks_that_are
 from dmtl.experiment.termination import GAP, certifies, parse_stop, unreliable
 from dmtl.experiment.user_code import is_place
-from dmtl.experiment.wrappers import private_layers
+from dmtl.experiment.wrappers import private_layers, trains_private_layers
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
@@ -222,9 +223,9 @@ def _check_private(method: Method, config: Config) -> None:
             f"{name!r} works on the whole of a task, and --private keeps layers on their rank. "
             f"Use {methods_without(WHOLE | Needs.WEIGHTED)}, or leave out --private."
         )
-    if config.stream and method._outlasts_stream:
+    if config.stream and isinstance(method, Serving):
         raise CompatibilityError(f"{name!r} does not combine --stream with --private. Leave one of them out.")
-    if not (method.step_size or method._trains_private_layers):
+    if not (method.step_size or trains_private_layers(method)):
         fix = f"Give one: {name}:step_size=0.1." if method.step_size is None else "Use 'diffusion:step_size=0.1'."
         raise CompatibilityError(
             f"private layers are trained with the step size of the method, and {name!r} has none. {fix}"
@@ -238,10 +239,8 @@ def _check_private(method: Method, config: Config) -> None:
 
 def _check_stream(method: Method, config: Config) -> None:
     name = config.algorithm["name"]
-    if objection := method._object_to_stream(name):
-        raise CompatibilityError(objection)
     # Methods that need every link work on all rows, except those that are made for streams.
-    whole = WHOLE if method._outlasts_stream else WHOLE | Needs.STATIC
+    whole = WHOLE if isinstance(method, Serving) else WHOLE | Needs.STATIC
     if method.needs & whole or method._sharing is Sharing.ROWS:
         raise CompatibilityError(
             f"{name!r} works on all of a rank's rows at once, and --stream shows it a few at a time. "
@@ -280,7 +279,7 @@ def _check_tune(method: Method, conditions: Conditions, byzantine: Collection[in
 
 def _check_stop(method: Method, conditions: Conditions, byzantine: Collection[int], config: Config) -> list[str]:
     figure = parse_stop(config.stop).figure
-    if figure == GAP and (not method._has_certificate or Needs.UNSCREENED not in method.needs):
+    if figure == GAP and (not isinstance(method, Certified) or Needs.UNSCREENED not in method.needs):
         raise CompatibilityError(
             f"{config.algorithm['name']!r} has no certificate: its ranks cannot bound how far the objective is above "
             f"its minimum. Use --stop settled=0.1%, or 'mocha', 'dmtrl' or a replicated form, as of plain "

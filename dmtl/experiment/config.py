@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping
 from dataclasses import astuple, replace
+from functools import cache
 from typing import Any, Literal, TypeVar
 
 import msgspec
@@ -13,7 +14,7 @@ from dmtl.core.errors import ConfigError, unknown
 from dmtl.experiment._translation import translate_components
 from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine, overridden, read_file, spelled
 from dmtl.experiment.specs import LARGEST, Spec
-from dmtl.formats.settings import UNSTORED, completed, format_of, numbered, without_additions
+from dmtl.formats.settings import UNSTORED, completed, format_of, is_dump, numbered, without_additions
 from dmtl.formats.table import FORMAT
 from dmtl.network.conditions import parse_link
 from dmtl.network.generators.common import MOST_RANKS
@@ -25,6 +26,7 @@ __all__ = [
     "combine",
     "digest",
     "identity",
+    "is_stated",
     "load",
     "read_file",
     "to_toml",
@@ -68,7 +70,7 @@ class ByzantineGroup(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     """What falsifies their training data. With None, they train on the true data."""
 
 
-class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
+class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True, dict=True):
     """The settings of one run. They correspond to the options of ``dmtl run`` and the keys of its TOML files.
 
     A *component* is given as a string (``"diffusion:step_size=0.1"``), a dictionary (``{"name": "diffusion",
@@ -340,6 +342,7 @@ def true_format(config: Config) -> int:
 def load(raw: Mapping[str, Any]) -> Config:
     """Validate settings given in any form that the module ``settings`` accepts. Raises ConfigError for a mistake."""
     plain = overridden({}, numbered(raw))
+    stated_keys = frozenset(() if is_dump(plain) else plain)
     for key in plain:
         if key not in Config.__struct_fields__:
             raise unknown("setting", key, Config.__struct_fields__)
@@ -352,7 +355,19 @@ def load(raw: Mapping[str, Any]) -> Config:
         plain |= UNSTORED  # The result then equals a Config that was created directly.
     # Components bypass the conversion, which would copy their specs and so lose the objects that these refer to.
     components = {key: plain.pop(key) for key in _SPELLED if key in plain}
-    return Config(**msgspec.structs.asdict(_convert(plain, Config, "")) | components)
+    config = Config(**msgspec.structs.asdict(_convert(plain, Config, "")) | components)
+    vars(config)["stated_keys"] = stated_keys  # It is no field, because it is neither stored nor compared.
+    return config
+
+
+def is_stated(config: Config, key: str) -> bool:
+    """Return whether the user has stated a setting: ``load`` was given its key, or it differs from its default."""
+    return key in vars(config).get("stated_keys", ()) or getattr(config, key) != getattr(_make_default(), key)
+
+
+@cache
+def _make_default() -> Config:
+    return Config()
 
 
 def _convert(plain: Mapping[str, Any], kind: type[S], where: str) -> S:

@@ -1,76 +1,74 @@
-"""Decide whether a method may use its accelerated solver, or must take plain gradient steps.
-
-Momentum multiplies any persistent error in the messages by up to 1 / (1 - beta): the bias of a screen, the pull of an
-attacker, the noise of compression or of mini-batches. With late messages or changing links it can diverge. The other
-fast solvers assume a loss that stays the same from step to step. So they are used only if every message is honest,
-exact and on time. Exact averages need every message too, so a method with an asynchronous form takes that otherwise.
-"""
+"""Let a method choose its solver and its other open settings from the circumstances of a run."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from typing import TypeVar
+from collections.abc import Sequence
+from math import ceil
 
-from dmtl.core._needs import Sharing
+from dmtl.algorithms.common.solvers import is_asynchronous
+from dmtl.core._decision import METHOD, Circumstances
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Curved, Proximable, Task
-from dmtl.core.types import Method, Screen
-from dmtl.experiment.config import Config
-from dmtl.network.conditions import Conditions, parse_link
-from dmtl.network.topology import Topology
+from dmtl.core.types import Method, Needs, Screen
+from dmtl.experiment._decisions import Settings
+from dmtl.experiment._defence.bounds import exposed
+from dmtl.experiment._situation import Situation
+from dmtl.experiment.config import Config, true_format
+from dmtl.experiment.termination import certifies
+from dmtl.formats.table import FIRST_FORMAT_WITH_HELD_OUT_SCORES
 
-__all__ = ["allows_fast_solver", "explain_solver", "has_batches", "is_slowed", "with_solver"]
-
-M = TypeVar("M", bound=Method)
+__all__ = ["decide_solver", "has_batches"]
 
 
-def with_solver(
-    method: M,
-    screen: Screen,
-    topology: Topology,
-    byzantine: Collection[int],
-    config: Config,
-    tasks: Sequence[Task] = (),
-) -> M:
-    """Return the method with its fast solver if that is safe, and with ``solver="gradient"`` otherwise.
-
-    ``tasks`` are those that the user has passed in. They may be of different kinds, but all ranks need the same solver.
-    Raises CompatibilityError if the links call for an asynchronous form, and its records would be compressed.
-    """
-    threatened = bool(byzantine) or not screen.linear
-    lossy = Conditions(config.seed, parse_link(config.link)).unreliable or config.asynchronous
-    changing = config.time_varying or config.splits or config.join
-    if lossy or changing:
-        method = method._for_incomplete_rounds()
-    if method._is_asynchronous and config.compressor:
+def decide_solver(settings: Settings, method: Method, screen: Screen, situation: Situation) -> tuple[Settings, Method]:
+    """Apply the decisions of ``Method._decide_settings``. Raises CompatibilityError if an option rules them out."""
+    settings, method = settings.change_method(
+        method, method._decide_settings(_describe_run(settings, screen, situation))
+    )
+    config = settings.config
+    limit = method._force_limit
+    if limit and getattr(method, limit.setting) is not None and Needs.DUAL in method.needs and certifies(config.stop):
+        raise CompatibilityError(
+            f"--stop {config.stop} certifies {config.algorithm['name']!r} with unbounded duals, and a cap or a screen "
+            f"bounds them. Use --stop settled=0.1%, or leave out cap and screen."
+        )
+    if is_asynchronous(method) and config.compressor:
         raise CompatibilityError(
             f"the asynchronous form of {config.algorithm['name']!r} compares the versions of the records in its "
             f"messages, and {config.compressor['name']!r} would change them. Leave out --compress."
         )
-    imperfect = lossy or changing or config.compressor or topology.directed
-    return method._choose_solver(not (threatened or imperfect or _needs_gradients(config, tasks)))
+    return settings, method
 
 
-def allows_fast_solver(method: Method) -> bool:
-    """Return whether a method has a fast solver, and none of its own settings rules that out."""
-    return method._choose_solver(True)._is_accelerated
+def _describe_run(settings: Settings, screen: Screen, situation: Situation) -> Circumstances:
+    config = settings.config
+    network = situation.network
+    known_attackers = {} if situation.hides_attackers else network.byzantine
+    is_lossy = network.conditions.unreliable or config.asynchronous
+    is_complete = not (is_lossy or config.time_varying or config.splits or config.join)
+    is_distorted = network.byzantine or not screen.linear or config.compressor or network.topology.directed
+    may_choose = true_format(config) >= FIRST_FORMAT_WITH_HELD_OUT_SCORES
+    return Circumstances(
+        name=config.algorithm["name"],
+        is_open=lambda name: may_choose and settings.find_stated(METHOD + name) is None,
+        tasks=situation.tasks,
+        rounds=config.rounds,
+        has_stream=bool(config.stream),
+        has_screen=not screen.linear,
+        can_hold_out=situation.can_hold_out,
+        attackers=max(exposed(network.topology, known_attackers).values(), default=0),
+        has_complete_rounds=is_complete,
+        has_exact_messages=is_complete and not is_distorted,
+        needs_gradients=_needs_gradients(config, situation.tasks),
+        batches=_count_batches(situation),
+    )
 
 
-def is_slowed(given: Method, planned: Method) -> bool:
-    """Return whether the circumstances of a run have taken from a method the fast solver that its settings allow."""
-    is_plain = not (planned._is_accelerated or planned._sharing is Sharing.SIGNED_MODELS)
-    return is_plain and allows_fast_solver(given)
-
-
-def explain_solver(given: Method, planned: Method, config: Config, tasks: Sequence[Task]) -> list[str]:
-    """Return a sentence if the messages of a run rule out the fast solver. Mini-batches ask for gradients anyway."""
-    if not is_slowed(given, planned) or _needs_gradients(config, tasks):
-        return []
-    form = ", in its asynchronous form" if planned._is_asynchronous else ""
-    return [
-        f"{config.algorithm['name']!r} takes solver=gradient{form}, which needs more rounds. Its fast solver is unsafe "
-        f"with a screen, Byzantine ranks or imperfect links."
-    ]
+def _count_batches(situation: Situation) -> int:
+    if situation.tasks:
+        return max(task.batches for task in situation.tasks)
+    batch = situation.data.task.batch
+    return ceil(situation.data.longest / batch) if batch else 1
 
 
 def has_batches(config: Config, tasks: Sequence[Task]) -> bool:

@@ -13,27 +13,27 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from math import ceil, inf, isfinite, nan
 
-import msgspec
 import numpy as np
 
-from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.consensus.question import VOTE, vote
 from dmtl.algorithms.consensus.typical import largest_typical
 from dmtl.algorithms.wrappers.until import SETTLED, STALLED, START, Goal, steps_alone
-from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, stream
 from dmtl.core.task import Smooth, Task
-from dmtl.core.types import Method, Needs
+from dmtl.core.types import Method
 from dmtl.experiment.config import Config
-from dmtl.network.conditions import TICK, Conditions
-from dmtl.network.topology import Topology
+from dmtl.network.conditions import Conditions
 
 __all__ = [
     "ADMM_TRIAL",
+    "DEFAULT",
+    "FAST",
+    "FIXED",
     "FOLD_TRIAL",
     "GAP",
     "HINGE",
+    "MOST",
     "NOT_CONVERGED",
     "TRIAL",
     "TRIAL_BESIDE",
@@ -47,7 +47,6 @@ __all__ = [
     "needed",
     "parse_stop",
     "unreliable",
-    "with_rounds",
 ]
 
 GAP = "gap"
@@ -73,12 +72,6 @@ FIXED = 300
 """The fewest rounds of a run that cannot detect convergence."""
 MOST = 10_000
 """The rounds after which a run ends if it does not converge."""
-STEPS = 200
-"""The extra rounds per rank for a method with exact averages, each of which may take a round per rank."""
-SWEEPS = 60
-"""How often an asynchronous form hears from its slowest and farthest rank by default; enough for about four digits."""
-TUNED = 5
-"""The factor by which tuning raises that limit, for each fold."""
 ASKED = 64
 """The most ranks that are asked how many rounds they need, because one process may compute that for all."""
 MOVING = 0.02
@@ -86,47 +79,6 @@ MOVING = 0.02
 NOT_CONVERGED = "not converged"
 """The words by which a study recognises such a line in the output of a job."""
 _GAPS = 1e9
-
-
-def with_rounds(
-    config: Config, method: Method, topology: Topology, conditions: Conditions, is_attacked: bool, rows: int
-) -> Config:
-    """Fill in the number of rounds, and a stopping criterion if the ranks can evaluate one together.
-
-    ``rows`` is the largest number of training rows of a rank. A run ``is_attacked`` if it has Byzantine ranks, or a
-    defence that expects them.
-    """
-    stop = config.stop or (FAST if method._is_accelerated else DEFAULT)
-    if method._convergence.ends_by_scores and (config.task or {}).get("name") == "hinge":
-        stop = config.stop or HINGE
-    if config.rounds:
-        tests_convergence = config.tune and (not is_attacked or method._sharing is Sharing.NOTHING)
-        return msgspec.structs.replace(config, stop=stop) if tests_convergence else config
-    if config.stream:
-        return msgspec.structs.replace(config, rounds=max(1, ceil(rows / config.stream)))
-    if (own_rounds := method.planned_rounds or method._default_rounds) and not config.stop:
-        return msgspec.structs.replace(config, rounds=own_rounds)
-    if method._is_asynchronous and not (config.stop or topology.directed):
-        return msgspec.structs.replace(config, rounds=_rounds_without_waiting(topology, conditions))
-    trusted = not method._sharing.has_messages or not (
-        is_attacked or config.compressor or topology.directed or unreliable(conditions, config)
-    )
-    if not (config.stop or (trusted and not config.asynchronous)):
-        return msgspec.structs.replace(config, rounds=FIXED)
-    averages_per_step = method._convergence.averages_per_step if config.tune else 1
-    most = MOST + STEPS * averages_per_step * topology.size * (Needs.STATIC in method.needs)
-    return msgspec.structs.replace(
-        config, rounds=most * (TUNED * (config.tune_folds or 1) if config.tune else 1), stop=stop
-    )
-
-
-def _rounds_without_waiting(topology: Topology, conditions: Conditions) -> int:
-    """Choose the length of a run whose ranks do not wait: one that has done its rounds no longer answers the others."""
-    link = conditions.link
-    rounds_per_hop = 1 / (1 - link.drop) + link.age / 2 + (link.delay + link.jitter / 2) / (conditions.pace or TICK)
-    sweep = max(conditions.slow.values(), default=1.0) + GraphInfo(topology).diameter * rounds_per_hop
-    all_connected = max([0, *conditions.joins.values(), *(split.end for split in conditions.splits)])
-    return all_connected + min(MOST, max(FIXED, ceil(SWEEPS * sweep)))
 
 
 def agreed_rounds(method: Method, ranks: int, gather: Callable[[range], Sequence[float]]) -> int:

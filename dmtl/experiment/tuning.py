@@ -6,23 +6,18 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, is_dataclass, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-import msgspec
-
 from dmtl.algorithms.wrappers.tuned import Path
 from dmtl.core._component import Component
-from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError, DmtlError, unknown
 from dmtl.core.strengths import Scaled, is_relative
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method
-from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.specs import convert_setting
-from dmtl.formats.table import FIRST_FORMAT_WITH_TUNING_FOLDS
 
 if TYPE_CHECKING:
     from dmtl.algorithms.wrappers.voted import Voted
 
-__all__ = ["AUTO", "HELD_OUT", "Candidates", "candidates", "keep_defence", "swept"]
+__all__ = ["AUTO", "HELD_OUT", "Candidates", "candidates", "swept"]
 
 AUTO = "auto"
 HELD_OUT = 0.25
@@ -95,18 +90,6 @@ def candidates(
         names = [part.strip() for part in text.split(",")]
     parsed = [_parse_path(name, method, task, open_ends, fine) for name in names]
     return Candidates(tuple(path for path, _ in parsed), tuple(changes for _, changes in parsed))
-
-
-def keep_defence(config: Config, method: Method) -> tuple[Config, list[str]]:
-    """Return the settings without ``--tune``, and a warning, if trials would need the method without its defence."""
-    is_screened = method._sharing is Sharing.SIGNED_MODELS
-    if not (config.tune and is_screened) or true_format(config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
-        return config, []
-    warning = (
-        f"--tune is left out: the screened variant of {config.algorithm['name']!r} lets each rank's rows choose how "
-        "much it takes from the others, and trials would switch its defence off."
-    )
-    return msgspec.structs.replace(config, tune=""), [warning]
 
 
 def swept(method: Voted, text: str, task: Task) -> Voted:

@@ -16,14 +16,14 @@ from dmtl.core.task import Task
 from dmtl.experiment.config import Config
 from dmtl.experiment.termination import GAP, parse_stop
 
-__all__ = ["as_shared", "private_layers", "wrapped"]
+__all__ = ["as_shared", "private_layers", "trains_private_layers", "wrapped"]
 
 _MEDIAN_PULL = "dmtl.algorithms._auto.networks._median_pull:MedianPull"
 
 
 def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
     """Apply the wrappers that the configuration asks for, from the inside out: private layers, stream, stop."""
-    if is_instance_of(method, _MEDIAN_PULL) and (method.hold_out or (config.private and method._trains_private_layers)):
+    if trains_private_layers(method) and (method.hold_out or config.private):
         from dmtl.algorithms._auto.networks._validated_pull import ValidatedPull  # Only networks need that package.
 
         method = ValidatedPull(method, private_layers(config) if config.private else ())
@@ -34,6 +34,11 @@ def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
     if config.stop and (goal := parse_stop(config.stop)).figure == GAP:
         method = CertifiedStop(method, info, goal.limit)
     return method
+
+
+def trains_private_layers(method: Any) -> bool:
+    """Return whether a method trains the layers of ``--private`` itself, so that they need no step size."""
+    return is_instance_of(method, _MEDIAN_PULL) and (method.hold_out > 0 or method.trust_majority is not None)
 
 
 def private_layers(config: Config) -> tuple[str, ...]:

@@ -14,7 +14,7 @@ from typing import Any
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT, SETTINGS
 
-__all__ = ["UNSTORED", "completed", "format_of", "map_specs", "numbered", "resumed", "without_additions"]
+__all__ = ["UNSTORED", "completed", "format_of", "is_dump", "map_specs", "numbered", "resumed", "without_additions"]
 
 Change = Callable[[str, dict[str, Any]], dict[str, Any]]
 """kind and spec of a component -> its new spec"""
@@ -41,12 +41,17 @@ _EDITED = 5
 """how many of them a user may have deleted from such a file"""
 
 
+def is_dump(raw: Mapping[str, Any]) -> bool:
+    """Return whether nearly all settings are named, as in a file that dmtl has written."""
+    return len(_ALWAYS - raw.keys()) <= _EDITED
+
+
 def format_of(raw: Mapping[str, Any], where: object = "the configuration") -> int:
     """Return the format of settings: by their number, else by their shape. Those written by hand have today's."""
     if "format" in raw:
         number = checked(raw["format"], where)
         return FORMAT if all(raw.get(key) == value for key, value in UNSTORED.items()) else number
-    if len(_ALWAYS - raw.keys()) > _EDITED or any(value is None for value in raw.values()):  # TOML has no None
+    if not is_dump(raw) or any(value is None for value in raw.values()):  # TOML has no None
         return FORMAT
     return 2 if raw.keys() & {"tune", "start_from", "place", "timeline"} else 1
 

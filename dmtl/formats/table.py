@@ -13,7 +13,6 @@ from typing import Any
 __all__ = [
     "ARRAYS",
     "FIRST_FORMAT_WITH_BEST_ALONE",
-    "FIRST_FORMAT_WITH_BLIND_DEFENCE",
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
     "FIRST_FORMAT_WITH_FILLED_PLACES",
     "FIRST_FORMAT_WITH_FULL_FORWARDING",
@@ -23,10 +22,8 @@ __all__ = [
     "FIRST_FORMAT_WITH_LASTING_PULL",
     "FIRST_FORMAT_WITH_LIMITED_WEIGHTS",
     "FIRST_FORMAT_WITH_MATCHED_CELLS",
-    "FIRST_FORMAT_WITH_PERSONALISING",
     "FIRST_FORMAT_WITH_RARE_EVENTS",
     "FIRST_FORMAT_WITH_SAMPLES",
-    "FIRST_FORMAT_WITH_SCREEN_BY_METHOD",
     "FIRST_FORMAT_WITH_SELECTION",
     "FIRST_FORMAT_WITH_SHARED_ROWS",
     "FIRST_FORMAT_WITH_SUMMARIES",
@@ -61,14 +58,10 @@ FIRST_FORMAT_WITH_SHARED_ROWS = 5
 """Before it, tasks with the same rows drew their test rows separately."""
 FIRST_FORMAT_WITH_T_TESTS = 5
 """Before it, the stars in the table of a study came from another test."""
-FIRST_FORMAT_WITH_SCREEN_BY_METHOD = 7
-"""Before it, the choice of ``--screen auto`` did not depend on the method."""
 FIRST_FORMAT_WITH_BEST_ALONE = 7
 """Before it, a study did not compare with the best local model."""
 FIRST_FORMAT_WITH_HONEST_RANK = 8
 """Before it, all ranks of a run could be Byzantine."""
-FIRST_FORMAT_WITH_PERSONALISING = 8
-"""Before it, ``--screen auto`` never personalised the models."""
 FIRST_FORMAT_WITH_TUNING_FOLDS = 8
 """Before it, ``--tune`` always judged on a single split."""
 FIRST_FORMAT_WITH_SELECTION = 8
@@ -85,8 +78,6 @@ FIRST_FORMAT_WITH_MATCHED_CELLS = 9
 """Before it, the cells of a study each took their own solver and scored their own honest ranks."""
 FIRST_FORMAT_WITH_HELD_OUT_SCORES = 9
 """Before it, 'resilient-mtl' scored on the training rows of a fixed table, unless its settings said otherwise."""
-FIRST_FORMAT_WITH_BLIND_DEFENCE = 9
-"""Before it, ``--screen auto`` took its budget from the attackers, and label skew for one common task."""
 FIRST_FORMAT_WITH_FULL_FORWARDING = 10
 """Before it, wrappers hid from the screen how a method divides its rows, renormalises and counts its rounds."""
 

@@ -11,12 +11,12 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from dmtl.algorithms.common.solvers import allows_fast_solver, is_accelerated
 from dmtl.algorithms.regularised.forms import Formed
 from dmtl.core.errors import CompatibilityError
 from dmtl.experiment.config import load
 from dmtl.experiment.families import is_variant
 from dmtl.experiment.plan import Plan, plan
-from dmtl.experiment.solvers import allows_fast_solver, is_slowed
 from dmtl.experiment.specs import make, parse
 
 __all__ = ["choose_solvers", "describe_solvers", "set_solver"]
@@ -75,7 +75,7 @@ def _find_slowest(cells: list[Settings]) -> dict[str, str]:
         if circumstances in seen or not (run := _try_plan(raw)):
             continue
         seen.add(circumstances)
-        if is_slowed(make("algorithm", load(raw).algorithm), run.method):
+        if not (is_accelerated(run.method) or is_variant(run.config.algorithm)):
             shared["solver"] = "gradient"
             if not (isinstance(run.method, Formed) and "asynchronous" in run.method.forms):
                 break

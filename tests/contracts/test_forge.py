@@ -5,6 +5,7 @@ import re
 import pytest
 
 from dmtl import Needs
+from dmtl.algorithms.coupled.local import is_plain_local
 from dmtl.experiment.registry import names
 from dmtl.results._defence import read_defence
 from tests.contracts.test_algorithm import made
@@ -19,7 +20,7 @@ HONEST = "sleeper:t0=10000"
 def claims_a_defence(name):
     method = made(name)
     reads_messages = method.self_contained or method.needs & (Needs.EDGEWISE | Needs.UNSCREENED)
-    return reads_messages and not (method.exposure() or method.broken_sum() or method._learns_alone)
+    return reads_messages and not (method.exposure() or method.broken_sum() or is_plain_local(method))
 
 
 def run(folder, name, data, attack):

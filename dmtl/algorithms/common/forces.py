@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Self, cast
 import numpy as np
 
 from dmtl.core._claim import ForceLimit
+from dmtl.core._decision import Circumstances, Decision, list_changes
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method, Needs, Task, Vec, View
 
@@ -46,8 +47,12 @@ class BoundedForce(Method):
     def _force_limit(self) -> ForceLimit:
         return ForceLimit(self.limit, self.force, self.curvature)
 
-    def _for_attackers(self, has_screen: bool, attackers: int) -> Self:
-        return self.defended(has_screen, attackers)
+    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+        reason = f"{run.name!r} limits its neighbours as the screen and the known attackers require."
+        return [
+            *super()._decide_settings(run),
+            *list_changes(self, self.defended(run.has_screen, run.attackers), reason),
+        ]
 
 
 class Capped(BoundedForce):

@@ -7,10 +7,24 @@ from dataclasses import replace
 from typing import Any, ClassVar, Literal, Self, cast, get_args
 
 from dmtl.core._convergence import Convergence
+from dmtl.core._decision import METHOD, Circumstances, Decision, Notice
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import unknown
 from dmtl.core.types import Algorithm, Method, S, Task, Vec, View
 
-__all__ = ["Accelerable", "Accelerated", "Formed", "Solver", "check_solver"]
+__all__ = [
+    "SOLVER",
+    "Accelerable",
+    "Accelerated",
+    "Formed",
+    "Solver",
+    "allows_fast_solver",
+    "check_solver",
+    "is_accelerated",
+    "is_asynchronous",
+]
+
+SOLVER = METHOD + "solver"
 
 Solver = Literal["auto", "fast", "gradient"]
 """fast: by the task's proximal map or Hessian, where it has one; gradient: by gradients alone.
@@ -35,15 +49,31 @@ class Accelerable(Method):
         """Whether its settings ask for the faster solver; a task that cannot serve it still gets gradient steps."""
         return self.solver == "fast"
 
-    @property
-    def _is_accelerated(self) -> bool:
-        return self.accelerated
+    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+        decisions = super()._decide_settings(run)
+        return decisions if self.solver == "gradient" else [*decisions, self._decide_solver(run)]
 
-    def _choose_solver(self, is_exact: bool) -> Self:
-        if self.solver == "gradient":
-            return self
-        fast = replace(cast(Any, self), solver="fast")
-        return cast(Self, fast if fast.accelerated and is_exact else replace(fast, solver="gradient"))
+    def _decide_solver(self, run: Circumstances) -> Decision:
+        """Take the fast solver only if every message is honest, exact and on time.
+
+        Momentum multiplies any persistent error in the messages by up to 1 / (1 - beta): the bias of a screen, the pull
+        of an attacker, the noise of compression or of mini-batches. With late messages or changing links it can
+        diverge. The other fast solvers assume a loss that stays the same from step to step.
+        """
+        if not allows_fast_solver(self):
+            return Decision(SOLVER, "gradient", f"with its other settings {run.name!r} has no fast solver.")
+        if run.needs_gradients:
+            reason = "mini-batches, streams, private layers and tasks of several kinds need gradient steps."
+            return Decision(SOLVER, "gradient", reason)
+        if run.has_exact_messages:
+            return Decision(SOLVER, "fast", "the fast solver is safe, because all messages are exact and on time.")
+        if self._sharing is Sharing.SIGNED_MODELS:
+            return Decision(SOLVER, "gradient", f"the screened variant of {run.name!r} does not use this setting.")
+        reason = (
+            f"{run.name!r} takes solver=gradient, which needs more rounds. Its fast solver is unsafe with a screen, "
+            f"Byzantine ranks or imperfect links."
+        )
+        return Decision(SOLVER, "gradient", reason, Notice.LOG)
 
 
 class Formed(Accelerable):
@@ -65,12 +95,13 @@ class Formed(Accelerable):
         """Whether it is the replicated form, by ADMM."""
         return self.solver == "fast" and self.form == "replicated"
 
-    @property
-    def _is_asynchronous(self) -> bool:
-        return self.form == "asynchronous"
-
-    def _for_incomplete_rounds(self) -> Self:
-        return self.for_unreliable_links()
+    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+        decisions = super()._decide_settings(run)
+        if run.has_complete_rounds or (form := self.for_unreliable_links().form) == self.form:
+            return decisions
+        reason = f"{run.name!r} runs in its asynchronous form, because exact averages need every message."
+        notice = Notice.CHECK if self._sharing is Sharing.SIGNED_MODELS else Notice.LOG
+        return [*decisions, Decision(METHOD + "form", form, reason, notice)]
 
 
 class Accelerated(Algorithm[S]):
@@ -107,3 +138,20 @@ def check_solver(method: str, solver: str) -> None:
     """Raise ConfigError for an unknown solver."""
     if solver not in get_args(Solver):
         raise unknown(f"solver of '{method}'", solver, get_args(Solver))
+
+
+def allows_fast_solver(method: Method) -> bool:
+    """Return whether a method has a fast solver, and none of its own settings rules that out."""
+    if not isinstance(method, Accelerable) or method.solver == "gradient":
+        return False
+    return bool(replace(cast(Any, method), solver="fast").accelerated)
+
+
+def is_accelerated(method: Method) -> bool:
+    """Return whether the settings of a method ask for a solver that is faster than gradient steps."""
+    return isinstance(method, Accelerable) and method.accelerated
+
+
+def is_asynchronous(method: Method) -> bool:
+    """Return whether the ranks relay versioned records and wait for none, so that they cannot vote on the end."""
+    return isinstance(method, Formed) and method.form == "asynchronous"

@@ -13,9 +13,9 @@ from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.solved import Solved
-from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Method, Mix, Needs, Task, Vec, View
 
-__all__ = ["Local", "State"]
+__all__ = ["Local", "State", "is_plain_local"]
 
 
 class State(NamedTuple):
@@ -81,11 +81,6 @@ class Local(Algorithm[State | AdamState]):
                 object.__setattr__(self, "step_size", ADAM_STEP)
 
     @property
-    def _learns_alone(self) -> bool:  # type: ignore[override]
-        """Whether it is plain gradient descent. With the training of another method it gets the common scale too."""
-        return not (self.steps or self.epochs or self.momentum or self.weight_decay or self.optimizer or self.best)
-
-    @property
     def _default_rounds(self) -> int:  # type: ignore[override]
         if self.optimizer != "adam":
             return int(bool(self.best))
@@ -122,7 +117,7 @@ class Local(Algorithm[State | AdamState]):
         """Take the steps of a round, or go to a minimiser that is known."""
         if self.best:
             return state
-        if self._learns_alone:
+        if is_plain_local(self):
             if self.step_size is None and isinstance(task, Solved) and task.solution is not None:
                 return State(task.solution.astype(state.x.dtype))
             return State(state.x - step_size(self.step_size, view.round, task) * task.grad(state.x, view.batch()))
@@ -132,3 +127,10 @@ class Local(Algorithm[State | AdamState]):
             mu = step_size(self.step_size, view.round, task)
             return AdamState(*adam(task.grad, state.x, view.batch(), mu, steps, decay, state.moments))
         return State(Training(self.step_size, 1, steps, self.momentum or 0.0, decay).after(state.x, task, view, 0))
+
+
+def is_plain_local(method: Method) -> bool:
+    """Return whether a method learns alone by plain gradient descent, and not with the training of another method."""
+    if not isinstance(method, Local):
+        return False
+    return not any((method.steps, method.epochs, method.momentum, method.weight_decay, method.optimizer, method.best))

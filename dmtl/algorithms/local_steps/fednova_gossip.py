@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import ClassVar, NamedTuple, Self
+from typing import ClassVar, NamedTuple
 
 import numpy as np
 
 from dmtl.algorithms.local_steps.outer import Inner, InnerOuter, Outer, Steps
 from dmtl.algorithms.local_steps.steps import MOST_STEPS, check_training, steps_of
+from dmtl.core._decision import METHOD, Circumstances, Decision
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.types import Task, Vec, View
@@ -84,7 +84,6 @@ class FedNovaGossip(InnerOuter):
     """the limit of t, or 0 for none; default: with a screen the largest tau_k, which no honest average exceeds"""
 
     common_step: ClassVar[bool] = True
-    _sends_step_count: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'fednova-gossip' step_size")
@@ -92,10 +91,11 @@ class FedNovaGossip(InnerOuter):
         if self.most_steps is not None and self.most_steps < 0:
             raise ConfigError(f"'fednova-gossip' has most_steps={self.most_steps}. Give at least 1, or 0 for no limit.")
 
-    def _limit_steps(self, count_batches: Callable[[], int]) -> Self:
-        if self.most_steps is not None:
-            return self
-        return replace(self, most_steps=self.steps or self.epochs * count_batches())
+    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+        if self.most_steps is not None or not run.has_screen:
+            return []
+        reason = "under a screen no message may claim more local steps than the largest rank takes."
+        return [Decision(METHOD + "most_steps", self.steps or self.epochs * run.batches, reason)]
 
     def outer(self, task: Task | None = None) -> Normalised:
         """Return an average of normalised changes."""

@@ -116,10 +116,6 @@ class FedEM(Algorithm[State]):
         """Whether the components take turns."""
         return self.one and self.components > 1
 
-    @property
-    def _offers_halves(self) -> bool:
-        return self.halves
-
     def _screened_form(self) -> FedEM:
         return replace(self, halves=True)
 

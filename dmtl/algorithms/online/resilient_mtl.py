@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass
 from math import ceil
 from sys import maxsize
-from typing import Any, ClassVar, Literal, NamedTuple, Self, get_args
+from typing import Any, ClassVar, Literal, NamedTuple, get_args
 
 import numpy as np
 from numpy.typing import NDArray
@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 from dmtl.algorithms.online._cautious import share
 from dmtl.algorithms.online._reputation import Memory, Reputation, inverse, squares, without_worst
 from dmtl.core._claim import UNHEARD, Claim
+from dmtl.core._decision import METHOD, Circumstances, Decision, Notice
 from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.schedules import Schedule, check_schedule, rate
@@ -162,25 +163,23 @@ class ResilientMTL(Algorithm[State]):
     def _memory(self) -> Memory:
         return Memory(self.gamma, self._patience // 2, self.start is not None)
 
-    def _for_fixed_rows(
-        self, tasks: Sequence[Task], rounds: int, is_open: Callable[[str], bool]
-    ) -> tuple[Self, list[str]]:
+    def _decide_settings(self, run: Circumstances) -> list[Decision]:
         """Score on held-out rows. The rank's own model has been fitted to all others, and beats every neighbour there.
 
         A task without a table of rows may draw fresh ones. A subclass may score in a way of its own, and is left alone.
         """
-        if type(self) is not ResilientMTL or self.rule != "loss" or self.score == "paper":
-            return self, []
-        method = self
-        notes = []
+        if run.has_stream or type(self) is not ResilientMTL or self.rule != "loss" or self.score == "paper":
+            return []
+        decisions = []
         if self.score == "next-batch":
-            if not (is_open("score") and all(task.held_out_rows for task in tasks)):
-                return self, [_FITTED_NOTE] if all(task.training_rows for task in tasks) else []
-            method = replace(self, score="held-out")
-            notes.append(_HELD_OUT_NOTE)
-        if 0 < rounds <= (warm_up := self.least_rounds // 3):
-            notes.append(f"'resilient-mtl' learns alone for at least {warm_up} rounds. Lower warm_up, or run longer.")
-        return method, notes
+            if not (run.is_open("score") and run.can_hold_out):
+                has_tables = all(task.training_rows for task in run.tasks)
+                return [Decision(METHOD + "score", self.score, _FITTED_NOTE, Notice.LOG)] if has_tables else []
+            decisions.append(Decision(METHOD + "score", "held-out", _HELD_OUT_NOTE, Notice.LOG))
+        if 0 < run.rounds <= (warm_up := self.least_rounds // 3):
+            reason = f"'resilient-mtl' learns alone for at least {warm_up} rounds. Lower warm_up, or run longer."
+            decisions.append(Decision(METHOD + "warm_up", self.warm_up, reason, Notice.LOG))
+        return decisions
 
     def _declare_bound(self) -> Claim | None:
         return UNHEARD if self.rule == "none" else None

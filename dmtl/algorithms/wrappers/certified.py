@@ -6,7 +6,7 @@ from abc import abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from math import isfinite
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -36,8 +36,6 @@ class Certified(Algorithm[S]):
     """A method whose ranks can bound the optimality gap of the network's objective."""
 
     __slots__ = ()
-
-    _has_certificate: ClassVar[bool] = True
 
     @abstractmethod
     def lacks(self, task: Task) -> str:

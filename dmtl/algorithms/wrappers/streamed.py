@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 
@@ -23,8 +23,6 @@ class Serving(Algorithm[S]):
     """An online method that needs every link: a rank goes on exchanging messages after its last row."""
 
     __slots__ = ()
-
-    _outlasts_stream: ClassVar[bool] = True
 
     @abstractmethod
     def serve(self, state: S, inbox: Inbox, view: View) -> S:

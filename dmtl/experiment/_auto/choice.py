@@ -5,19 +5,18 @@ from __future__ import annotations
 from dataclasses import replace
 from statistics import median_high
 
-import msgspec
-
 from dmtl._inputs.advice import advise
 from dmtl.algorithms._auto.mixed.method import Auto, MixedModel
 from dmtl.algorithms._auto.networks._median_pull import MedianPull
 from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
+from dmtl.core._decision import METHOD, Decision, Notice
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.schedules import check_schedule
 from dmtl.experiment._auto._step_size import choose_step_size
 from dmtl.experiment._auto.mixed_setup import try_mixed_model
 from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, has_sparse_models, plan_empirical_bayes
-from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
+from dmtl.experiment._checked_run import datasets_of, settings_of, tasks_of, vary, with_settings
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.registry import find
@@ -67,7 +66,11 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
             f"'auto' has step_size={auto.step_size}, which is for neural networks, and this model is linear. "
             f"Leave it out."
         )
-    return vary(plan, notes=(_describe_choice(obstacle),))
+    return _record_choice(plan, _describe_choice(obstacle))
+
+
+def _record_choice(plan: Plan, reason: str) -> Plan:
+    return with_settings(plan, settings_of(plan).decide("algorithm", plan.config.algorithm, reason, Notice.NOTE))
 
 
 def _asks_for_effects(auto: Auto, plan: Plan) -> bool:
@@ -98,16 +101,18 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
         )
     plan = draft.assemble(replace(method, step_size=auto.step_size))
     if has_rows and _needs_own_scales(plan, draft.config):
-        plan = replace(plan, config=msgspec.structs.replace(plan.config, standardise="own", targets="own"))
-        note += " Each task has its own scale, because targets differ far more between tasks than within them."
+        reason = "each task has its own scale, because targets differ far more between tasks than within them."
+        scales = [Decision(name, "own", reason, Notice.NOTE) for name in ("standardise", "targets")]
+        plan = replace(with_settings(plan, settings_of(plan).record(scales)))  # This copy shares no scaled rows.
     is_open = auto.step_size is None and "step_size" not in draft.config.tune
     if is_open and has_rows and method.lasting:
         step_size = choose_step_size(plan, auto.trust_majority)
         chosen = draft.assemble(replace(method, step_size=step_size))
-        config = msgspec.structs.replace(plan.config, algorithm=chosen.config.algorithm)
-        inferences = (*plan.inferences, f"the ranks chose step_size={step_size} by short trials on their own rows.")
-        plan = vary(plan, config=config, method=chosen.method, algorithm=chosen.algorithm, inferences=inferences)
-    return vary(plan, notes=(note,), inferences=(*plan.inferences, *_advise_neighbours(plan)))
+        reason = f"the ranks chose step_size={step_size} by short trials on their own rows."
+        settings = settings_of(plan).decide(METHOD + "step_size", step_size, reason, Notice.LOG)
+        settings = settings.spell_out(algorithm=chosen.config.algorithm)
+        plan = with_settings(plan, settings, method=chosen.method, algorithm=chosen.algorithm)
+    return vary(_record_choice(plan, note), inferences=(*plan.inferences, *_advise_neighbours(plan)))
 
 
 def _advise_neighbours(plan: Plan) -> list[str]:

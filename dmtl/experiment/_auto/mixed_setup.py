@@ -8,7 +8,6 @@ from dataclasses import replace
 from functools import partial
 from typing import TypeVar, cast
 
-import msgspec
 import numpy as np
 
 from dmtl._inputs.advice import advise
@@ -23,18 +22,19 @@ from dmtl.algorithms._auto.mixed.session import Session
 from dmtl.algorithms._relay.schedule import Schedule, count_passes, plan_schedule
 from dmtl.algorithms._relay.selection import Selection, count_affordable, count_former_nearest, make_tie_breaker
 from dmtl.attacks.silent import Silent
+from dmtl.core._decision import Decision
 from dmtl.core._summary import Conduct, Forgery, Summary
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.likelihood import Likelihood
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.data.sparse import entries
-from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
+from dmtl.experiment._checked_run import datasets_of, settings_of, tasks_of, with_settings
+from dmtl.experiment._rounds import decide_relay_rounds
 from dmtl.experiment._row_subsets import add_subsets, fit_pooled_models
 from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.stages.data import GivenTasks
-from dmtl.experiment.stages.method import describe_unfinished
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES
 
 __all__ = ["SITE_SECRET", "gather_facts", "plan_mixed_model", "try_mixed_model"]
@@ -82,7 +82,9 @@ def _drop_disputed_scales(plan: Plan, draft: Draft) -> Plan:
     disputed = [name for name in datasets_of(plan).list_disputed_scales() if getattr(draft.config, name) == "auto"]
     if not disputed:
         return plan
-    return replace(plan, config=msgspec.structs.replace(plan.config, **dict.fromkeys(disputed, "none")))
+    reason = "the sites dispute the common scale, so the mixed model keeps the units of the data."
+    settings = settings_of(plan).record(Decision(name, "none", reason) for name in disputed)
+    return replace(with_settings(plan, settings))  # This copy shares no scaled rows.
 
 
 def _may_share(plan: Plan, rank: int, design: Design) -> bool:
@@ -169,13 +171,13 @@ def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int
         schedule = plan_schedule(
             selection, count_passes(design), codec.record_bytes, plan.conditions, changing, is_former
         )
-    schedule = schedule.stretch(draft.given_rounds or (PACED_ROUNDS if config.pace else 0))
+    schedule = schedule.stretch(draft.config.rounds or (PACED_ROUNDS if config.pace else 0))
     spec = config.algorithm | {"flooding": "processes" if is_joint else "ranks", "complete_rows": has_complete}
-    config = msgspec.structs.replace(config, rounds=draft.given_rounds or schedule.rounds, algorithm=spec)
-    warnings = (*plan.warnings, *filter(None, [describe_unfinished(method, config, schedule.rounds)]))
+    plan = decide_relay_rounds(plan, draft.config.rounds, schedule.rounds)
+    settings = settings_of(plan).spell_out(algorithm=spec)
     algorithm = Gossip(Session(codec, schedule, selection))
     setup = partial(_prepare, has_complete=has_complete, folds=method.validation_folds)
-    return vary(plan, config=config, algorithm=algorithm, warnings=warnings, setup=setup), schedule.rounds
+    return with_settings(plan, settings, algorithm=algorithm, setup=setup), schedule.rounds
 
 
 def _choose_joint_rounds(plan: Plan, method: MixedModel, design: Design, draft: Draft) -> bool:

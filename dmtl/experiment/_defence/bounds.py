@@ -1,52 +1,14 @@
-"""Methods that bound the force of a neighbour: their defaults under attack, and which ranks are attacked."""
+"""Which ranks are attacked, and whether a run starts at the local models and ends with the last step."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from math import ceil
-from typing import TypeVar
+from collections.abc import Collection
 
-from dmtl.core.errors import CompatibilityError
-from dmtl.core.task import Task
-from dmtl.core.types import Method, Needs, Screen
+from dmtl.core.types import Screen
 from dmtl.experiment.config import Config
-from dmtl.experiment.specs import make
-from dmtl.experiment.termination import certifies
 from dmtl.network.topology import Topology
 
-__all__ = ["defended", "ends_personalised", "exposed", "limit_steps", "starts_alone"]
-
-M = TypeVar("M", bound=Method)
-
-
-def defended(method: M, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config) -> M:
-    """Return the method with the defaults that suit this screen and these Byzantine ranks."""
-    if not (limit := method._force_limit):
-        return method
-    most_attackers = max(exposed(topology, byzantine).values(), default=0)
-    defended_method = method._for_attackers(not screen.linear, most_attackers)
-    has_limit = getattr(defended_method, limit.setting) is not None
-    if certifies(config.stop) and Needs.DUAL in defended_method.needs and has_limit:
-        raise CompatibilityError(
-            f"--stop {config.stop} certifies {config.algorithm['name']!r} with unbounded duals, and a cap or a screen "
-            f"bounds them. Use --stop settled=0.1%, or leave out cap and screen."
-        )
-    return defended_method
-
-
-def limit_steps(method: M, screen: Screen, config: Config, longest: int, tasks: Sequence[Task]) -> M:
-    """Return the method with a limit on the number of steps that its messages carry, if the run has a screen.
-
-    ``longest`` is the largest number of rows of a rank, and ``tasks`` are those that the user has passed in, if any.
-    """
-
-    def count_batches() -> int:
-        if tasks:
-            return max(task.batches for task in tasks)
-        batch = make("task", config.task).batch if config.task else 0
-        return ceil(longest / batch) if batch else 1
-
-    return method if screen.linear else method._limit_steps(count_batches)
+__all__ = ["ends_personalised", "exposed", "starts_alone"]
 
 
 def ends_personalised(config: Config) -> bool:

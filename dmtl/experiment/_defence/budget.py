@@ -13,15 +13,18 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from dmtl.algorithms.common.forces import BoundedForce
 from dmtl.algorithms.consensus.graph_info import GraphInfo
+from dmtl.core._decision import Notice
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method, Needs
+from dmtl.experiment._decisions import Settings
 from dmtl.experiment._defence.bounds import exposed
-from dmtl.experiment.config import Config
-from dmtl.experiment.specs import BUDGETS, Given, Spec, describe_screen, make_screen, settings
+from dmtl.experiment.specs import BUDGETS, Given, Spec, describe_screen, make_screen
+from dmtl.experiment.specs import settings as list_settings
 from dmtl.experiment.stages.network import Network
 
-__all__ = ["choose_budget", "find_screened_needs", "infer_budgets", "list_open_budgets", "with_budget"]
+__all__ = ["choose_budget", "decide_budgets", "find_screened_needs", "list_open_budgets", "with_budget"]
 
 
 def list_open_budgets(chain: list[Spec]) -> list[str]:
@@ -29,7 +32,7 @@ def list_open_budgets(chain: list[Spec]) -> list[str]:
     letters = []
     for position, spec in enumerate(chain, 1):
         kind = "screen" if position == len(chain) else "pre-screen"
-        types = {} if isinstance(spec, Given) or spec["name"] == "auto" else settings(kind, spec["name"])
+        types = {} if isinstance(spec, Given) or spec["name"] == "auto" else list_settings(kind, spec["name"])
         given = {*spec, *([*types][:1] if "" in spec else ())}
         counts = [letter for letter in BUDGETS if types.get(letter) in (int, int | None)]
         letters.append(counts[0] if counts and given.isdisjoint(BUDGETS) else "")
@@ -54,12 +57,12 @@ def choose_budget(chain: list[Spec], network: Network) -> int:
     return 1
 
 
-def infer_budgets(config: Config, method: Method, network: Network, info: GraphInfo) -> tuple[list[Spec], list[str]]:
-    """Return the screen of a run with its open budgets filled in, and the sentences that say so."""
-    chain = config.screen
+def decide_budgets(settings: Settings, method: Method, network: Network, info: GraphInfo) -> Settings:
+    """Fill in the open budgets of the screen."""
+    chain = settings.config.screen
     letters = list_open_budgets(chain)
     if not any(letters):
-        return chain, []
+        return settings
 
     def spell(specs: list[Spec]) -> str:
         parts = zip(specs, letters, strict=True)
@@ -75,21 +78,23 @@ def infer_budgets(config: Config, method: Method, network: Network, info: GraphI
         suffices = all(default.capacity(len(network.topology.sources(rank))) >= attackers[rank] for rank in attackers)
         needs = find_screened_needs(method, info)
         if suffices or is_auto or Needs.UNSCREENED in needs:
-            return chain, []
-        if config.force or Needs.EDGEWISE in needs:
+            return settings
+        if settings.config.force or Needs.EDGEWISE in needs:
             sentence = f"the screen keeps its default, {spell(describe_screen(default))}, although {threat}."
-            return chain, [sentence] if most > 1 else []
+            return settings.decide("screen.budget", None, sentence, Notice.LOG) if most > 1 else settings
     budget = choose_budget(named_parts, network)
     reason = threat if most else "that is the smallest budget, and no rank has a Byzantine neighbour"
     if budget < most:
         reason = f"this graph allows no more, although {threat}"
     filled = with_budget(chain, budget)
-    return filled, [f"the screen is {spell(filled)}, because {reason}."]
+    sentence = f"the screen is {spell(filled)}, because {reason}."
+    return settings.decide("screen.budget", budget, sentence, Notice.LOG).spell_out(screen=filled)
 
 
 def find_screened_needs(method: Method, info: GraphInfo) -> Needs:
     """Return what a method needs in a run that has a screen."""
-    method = method._for_attackers(True, 0)
+    if isinstance(method, BoundedForce):
+        method = method.defended(True, 0)
     if not info.topology.directed:
         method = method._bind_to_graph(info)
     return method.needs

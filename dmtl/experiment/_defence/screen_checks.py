@@ -9,6 +9,7 @@ import numpy as np
 
 from dmtl.algorithms.wrappers.personal import Shared
 from dmtl.core.errors import CompatibilityError
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import (
     Halving,
     PlainTask,
@@ -142,7 +143,9 @@ def check_screen(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: in
             f"{config.screen[-1]['name']!r} judges models, and {config.algorithm['name']!r} sends other vectors. "
             f"Use 'diffusion', 'laplacian' or 'network-lasso', or another screen."
         )
-    halves = isinstance(task, Halving) and algorithm._unwrap()._offers_halves
+    method: Any = algorithm._unwrap()
+    is_fedem = is_instance_of(method, "dmtl.algorithms.mixtures.fedem:FedEM")
+    halves = isinstance(task, Halving) and (method.halves if is_fedem else not method.divides_rows)
     if lack := screen.lacks(task, halves):
         raise CompatibilityError(f"{config.screen[-1]['name']!r} with rank {rank}'s {name_task(task)}: {lack}")
 

@@ -7,7 +7,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
-import msgspec
 import numpy as np
 
 from dmtl.algorithms._auto.alone import learn_alone
@@ -19,15 +18,17 @@ from dmtl.algorithms.regularised._screened.method import Form, Screenable
 from dmtl.algorithms.regularised._screened.rounds import Codec, Forging, Screened, Session, write_payload
 from dmtl.attacks._records import forge_column
 from dmtl.attacks.forge import Forge
+from dmtl.core._decision import METHOD, Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.experiment._auto.mixed_setup import gather_facts
 from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, list_obstacles, make_author
-from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
+from dmtl.experiment._checked_run import datasets_of, settings_of, tasks_of, with_settings
 from dmtl.experiment._defence.auto_screen import is_auto
+from dmtl.experiment._defence.precedence import drop_conflicting_options
+from dmtl.experiment._rounds import decide_relay_rounds
 from dmtl.experiment.config import true_format
 from dmtl.experiment.plan import Draft, Plan
-from dmtl.experiment.stages.method import describe_unfinished
 from dmtl.formats.table import FIRST_FORMAT_WITH_SELECTION
 
 __all__ = ["plan_screened"]
@@ -36,6 +37,7 @@ NEAREST = 128
 """A rank keeps the records of so many tasks."""
 MOST_PARAMETERS = 2000
 """Weighing the priors decomposes a matrix of all pairs of features."""
+_SCREENED = METHOD + "screened"
 _VARIANT_NOTE = (
     "the screened variant gives a posterior mean, not the paper's minimiser; its strength has little effect."
 )
@@ -43,14 +45,15 @@ _VARIANT_NOTE = (
 
 def plan_screened(method: Screenable, draft: Draft) -> Plan:
     """Return the plan of a run; raise CompatibilityError if it has screened=true and cannot have that form."""
-    config = draft.config
+    settings = drop_conflicting_options(draft.settings, draft.rules)
+    config = settings.config
     obstacles = list_obstacles(config) | {
         "its passes need synchronous rounds": config.asynchronous,
         "--stop would end it between two passes": config.stop,
     }
     if obstacle := next((clause for clause, is_present in obstacles.items() if is_present), ""):
         return _plan_unscreened(method, draft, obstacle)
-    plan = draft.assemble(method)
+    plan = draft._replace(settings=settings).assemble(method)
     task = tasks_of(plan).get(datasets_of(plan).ranks[0])
     if obstacle := find_obstacle_to_seals(plan):
         return _plan_unscreened(method, draft, obstacle)
@@ -63,23 +66,24 @@ def plan_screened(method: Screenable, draft: Draft) -> Plan:
     codec = Codec(Seals("screened penalty"), 4 * (form.copies + 1) * (task.dim - task.intercepts) + 4, config.dtype)
     schedule = plan_schedule(selection, 1, codec.record_bytes, plan.conditions, plan.changing is not None, False)
     schedule = schedule._replace(passes=form.passes)  # A store holds one pass, so each is as short as a single one.
-    config = msgspec.structs.replace(plan.config, rounds=draft.given_rounds or schedule.rounds)
-    warnings = (*plan.warnings, *filter(None, [describe_unfinished(method, config, schedule.rounds)]))
+    plan = decide_relay_rounds(plan, config.rounds, schedule.rounds)
+    warnings = plan.warnings
     if config.shared_rows:
         warnings += ("the tasks have the same rows, so the screened form may take their common noise for a signal.",)
     algorithm = Screened(Session(form, plan.info, codec, schedule, selection))
-    return vary(
-        plan, config=config, algorithm=algorithm, warnings=warnings, notes=(*plan.notes, _VARIANT_NOTE), setup=_seal
-    )
+    settings = settings_of(plan).decide(_SCREENED, True, _VARIANT_NOTE, Notice.NOTE)
+    return with_settings(plan, settings, algorithm=algorithm, warnings=warnings, setup=_seal)
 
 
 def _plan_unscreened(method: Screenable, draft: Draft, obstacle: str) -> Plan:
-    """Return the plan without a defence and with a warning, if only ``--screen auto`` has asked for one."""
+    """Return the plan of the plain form with a warning, if ``--screen auto`` has asked for the screened one."""
     problem = f"{draft.config.algorithm['name']!r} cannot take its screened form, because {obstacle}"
     if not is_auto(draft.config):
         raise CompatibilityError(f"{problem}. Leave out screened=true, or use 'auto'.")
     plan = draft.assemble(replace(cast(Any, method), screened=False))
-    return vary(plan, warnings=(f"{problem}. So --screen auto has no effect; 'auto' has a defence.", *plan.warnings))
+    outcome = "only the last step limits an attack" if plan.config.personalise else "--screen auto has no effect"
+    reason = f"{problem}. So {outcome}; 'auto' has a defence."
+    return with_settings(plan, settings_of(plan).decide(_SCREENED, False, reason, Notice.WARNING))
 
 
 def _seal(plan: Plan) -> Mapping[int, Screened]:

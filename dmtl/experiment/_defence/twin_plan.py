@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any, cast
 
 import msgspec
 
 from dmtl.attacks.silent import Silent
+from dmtl.core._needs import Sharing
+from dmtl.core.types import Method
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.experiment._checked_run import vary
+from dmtl.experiment._decisions import Settings
+from dmtl.experiment._defence.auto_screen import DefenceRules
 from dmtl.experiment._defence.powerless import find_powerless
 from dmtl.experiment._planners import find_planner
 from dmtl.experiment.plan import Draft, Plan
@@ -39,9 +44,18 @@ def plan_twin(plan: Plan, collective: Collective | None) -> Plan:
     has_same_rows = all(attack and not poison for attack, poison in plan.byzantine.values())
     if not (has_same_rows and type(plan.task).__module__.startswith("dmtl.")) or plan.task.uses_device:
         twin = replace(twin)  # This copy shares no task.
-    method = plan.method._for_repetition(plan.steps_jointly)
+    method = _repeat_method(plan)
     if plan_method := find_planner(method):  # Such a method keeps a session for each run.
         assembled = twin
-        twin = plan_method(method, Draft(config, config.rounds, True, lambda _: assembled))
+        twin = plan_method(method, Draft(Settings(config, config), DefenceRules(), True, lambda *_: assembled))
     twin.agree()
     return twin
+
+
+def _repeat_method(plan: Plan) -> Method:
+    """Return the method with which the twin takes the same rounds. Only the mixed model chooses how it relays."""
+    if plan.method._sharing is not Sharing.SEALED_SUMMARIES:
+        return plan.method
+    # The folds matter only through the size of the messages, which sets the rounds.
+    changes = {"flooding": "processes", "validation_folds": 0} if plan.steps_jointly else {"flooding": "ranks"}
+    return cast(Method, replace(cast(Any, plan.method), **changes))

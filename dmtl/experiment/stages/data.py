@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import NamedTuple, cast
 
-import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -28,14 +27,18 @@ from dmtl.experiment.config import Config
 from dmtl.experiment.placement import placed
 from dmtl.experiment.specs import Spec, describe, explicit, make, optional
 from dmtl.experiment.stages._seating import Seating, Seats, check_unnamed, list_codes
-from dmtl.experiment.user_code import is_place
 from dmtl.formats.table import FIRST_FORMAT_WITH_TASK_DIGESTS
 from dmtl.network.generators.common import GraphGenerator
 from dmtl.network.weights import Graph, links_of
 from dmtl.tasks._row_values import check_support
-from dmtl.tasks.rows import Rescalable
 
-__all__ = ["NATURAL", "GivenTasks", "Rows", "given_rows", "read_rows", "with_scales"]
+__all__ = [
+    "NATURAL",
+    "GivenTasks",
+    "Rows",
+    "given_rows",
+    "read_rows",
+]
 
 NATURAL = {"name": "natural"}
 """The partition that gives each rank one task."""
@@ -148,7 +151,8 @@ def read_rows(
         rows = [np.arange(0)] * ranks
         for rank in own.ranks:
             rows[rank] = by_task[starts[rank] : starts[rank + 1]]
-        counts_rows = config.stream or method._sends_step_count
+        sends_step_count = is_instance_of(method, "dmtl.algorithms.local_steps.fednova_gossip:FedNovaGossip")
+        counts_rows = config.stream or sends_step_count
         longest = max(own.ask("number of rows", lambda rank: len(rows[rank]), int)) if counts_rows else 0
     else:
         narrow_source = _keep_stored_type(source, data, config) if collective else None
@@ -248,25 +252,6 @@ def _default_loss(pool: Pool) -> str:
     if pool.exposure is not None:
         return "poisson"
     return {0: "least-squares", 2: "logistic"}.get(pool.classes, "softmax")
-
-
-def with_scales(config: Config, pool: Pool, task: TaskSettings, alone: bool) -> Config:
-    """Replace ``auto`` in the scaling of features and targets. ``alone`` is true if the ranks do not cooperate."""
-    # A ridge chosen by the evidence gains from the common scale, so a fair baseline gets that scale too.
-    own = alone and not (isinstance(getattr(task, "l2", 0.0), str) or pool.image_shape)
-    features = ("own" if own else "common") if config.standardise == "auto" else config.standardise
-    targets = "none" if pool.classes else config.targets
-    name = describe("task", task)["name"]
-    if targets == "auto":
-        # Synthetic data keep the units of their papers, and the user's own task may compute errors by itself.
-        rescale = isinstance(task, Rescalable) and task.rescaled and pool.truth is None and not is_place(name)
-        targets = features if rescale else "none"
-    elif targets != "none" and not isinstance(task, Rescalable):
-        raise CompatibilityError(
-            f"--targets {targets} changes the units of the targets, and task {name!r} would report its errors "
-            f"in the new ones. Leave it out."
-        )
-    return msgspec.structs.replace(config, standardise=features, targets=targets)
 
 
 def _find_dense_component(config: Config, task: TaskSettings, method: Method) -> str:

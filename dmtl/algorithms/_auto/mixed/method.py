@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
-from typing import ClassVar, Literal, Self
+from dataclasses import dataclass, field
+from typing import ClassVar, Literal
 
 from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
 from dmtl.algorithms._relay._claim import CHECKED_PRIOR
@@ -60,7 +60,6 @@ class MixedModel(Method):
     needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED | Needs.LIKELIHOOD
     planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph
     self_contained: ClassVar[bool] = True
-    _uses_halves: ClassVar[bool] = False
     _sharing: ClassVar[Sharing] = Sharing.SEALED_SUMMARIES
     _personalises: ClassVar[bool] = True
 
@@ -73,11 +72,6 @@ class MixedModel(Method):
             raise ConfigError(
                 f"validation_folds is {self.validation_folds}. Give a number from 2 to 100, or 0 for none."
             )
-
-    def _for_repetition(self, steps_jointly: bool) -> Self:
-        # The folds matter only through the size of the messages, which sets the rounds.
-        folds = 0 if steps_jointly else self.validation_folds
-        return replace(self, flooding="processes" if steps_jointly else "ranks", validation_folds=folds)
 
     def _declare_bound(self) -> Claim:
         return CHECKED_PRIOR

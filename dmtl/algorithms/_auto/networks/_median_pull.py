@@ -13,7 +13,8 @@ from dmtl.algorithms._auto.networks._probe import UNRELATED, Probe, split_into_b
 from dmtl.algorithms._auto.networks._record import Obstacle, Record
 from dmtl.algorithms.coupled._bounded_pull import choose_share, drop_harmful
 from dmtl.algorithms.local_steps.steps import EPSILON, Moments, Training, adam, check_training
-from dmtl.core.errors import ConfigError
+from dmtl.core._decision import Circumstances, Decision
+from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, rate
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
@@ -118,17 +119,13 @@ class MedianPull(Algorithm[State]):
         check_training("median-pull", 1, self.steps or None)
         check_schedule(self.step_size, "'median-pull' step_size")
 
-    @property
-    def _trains_private_layers(self) -> bool:
-        return self.hold_out > 0 or self.trust_majority is not None
-
-    def _object_to_stream(self, name: str) -> str:
-        if not self.hold_out:
-            return ""
-        return (
-            f"{name!r} keeps some rows out of its training, and --stream trains on each row once. "
-            f"Use {name}:checks=true,step_size=0.001, or leave out --stream."
-        )
+    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+        if self.hold_out and run.has_stream:
+            raise CompatibilityError(
+                f"{run.name!r} keeps some rows out of its training, and --stream trains on each row once. "
+                f"Use {run.name}:checks=true,step_size=0.001, or leave out --stream."
+            )
+        return []
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, and train once."""

@@ -144,7 +144,6 @@ class EmpiricalBayes(Algorithm[State]):
     self_contained: ClassVar[bool] = True
     _keeps_model: ClassVar[bool] = True
     _personalises: ClassVar[bool] = True
-    _absorbs_task_level_effects: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         if not (0 <= self.directions <= 100 and 2 <= self.folds <= 100):

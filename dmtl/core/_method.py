@@ -1,0 +1,196 @@
+"""What the planner knows of a learning method.
+
+A member belongs here if several methods differ in it. A rule that concerns one method names that method instead.
+"""
+
+from __future__ import annotations
+
+from abc import ABC
+from typing import Any, ClassVar, Self
+
+from dmtl.core._claim import Claim, ForceLimit
+from dmtl.core._component import Component, default
+from dmtl.core._convergence import Convergence
+from dmtl.core._decision import Circumstances, Decision
+from dmtl.core._needs import Needs, Recovery, Sharing
+from dmtl.core.schedules import Schedule
+
+__all__ = ["Method"]
+
+
+class Method(Component, ABC):
+    """The properties of a method that follow from its settings alone, before there is a graph or a task."""
+
+    __slots__ = ()
+
+    strengths: ClassVar[tuple[str, ...]] = ("strength",)
+    """The names of the hyperparameters that control how strongly tasks are coupled. A method need not have them."""
+    restless: ClassVar[bool] = False
+    """Whether its models never converge exactly, because it makes random choices or its steps do not vanish."""
+    steps_anywhere: ClassVar[bool] = False
+    """Whether it has a default step size even for tasks without a Lipschitz constant."""
+    holds_out: ClassVar[bool] = False
+    """Whether it validates models on held-out rows if a rank has some, so that rows are held out by default."""
+    planned_rounds: ClassVar[int] = 0
+    """The rounds after which it is finished, whatever ranks send. With 0, it runs until convergence."""
+    self_contained: ClassVar[bool] = False
+    """Whether it has its own screen and learns its own ridge, so that there is nothing to choose or to tune."""
+    _default_rounds: ClassVar[int] = 0
+    """The length of a run without ``rounds``, for a method that trains networks, whose loss falls for ever."""
+    _preferred_screen: ClassVar[str] = ""
+    """What ``--screen auto`` tries first where tasks differ; 'average' if its own defence needs no screen."""
+    _screen_for_few_rows: ClassVar[str] = ""
+    """The screen that it tries first where tasks cannot spare rows on which to judge messages."""
+    _screens_only_models: ClassVar[bool] = False
+    """Whether a screen gets only models of the task, although a message has several vectors."""
+
+    @default
+    def _sharing(self) -> Sharing:
+        """What one rank learns from the others."""
+        return Sharing.VECTORS
+
+    @default
+    def _personalises(self) -> bool:
+        """Whether it weighs each model against learning alone by itself, so that ``--personalise`` adds nothing."""
+        return False
+
+    @default
+    def _convergence(self) -> Convergence:
+        """What the test of convergence and the trials of tuning need to know of it."""
+        return Convergence()
+
+    @default
+    def _force_limit(self) -> ForceLimit | None:
+        """How it can limit the force of each neighbour, or None if it cannot."""
+        return None
+
+    @default
+    def _amplifies(self) -> bool:
+        """Whether it adds up the results of its screen, as gradients, in a momentum or in a correction."""
+        return False
+
+    @default
+    def needs(self) -> Needs:
+        """Its requirements on the task, the graph and the transport."""
+        return Needs.NOTHING
+
+    @default
+    def recovery(self) -> Recovery:
+        """What the survivors do when a rank dies. The default follows from `needs`."""
+        if Needs.STATIC in self.needs:
+            return Recovery.REPEATS
+        return Recovery.RESTARTS if Needs.DOUBLY_STOCHASTIC in self.needs else Recovery.GOES_ON
+
+    @default
+    def step_size(self) -> Schedule | None:
+        """The step size. None means 1 / L, with L the Lipschitz constant of the gradient; 0 means that it has none."""
+        return 0.0
+
+    @default
+    def consensus(self) -> bool:
+        """Whether it averages towards one common model, so that damping the average does not change its limit."""
+        return False
+
+    @default
+    def alternates(self) -> bool:
+        """Whether it sends a different quantity in each round, so that differences between messages stay large."""
+        return False
+
+    @default
+    def tolerates_loss(self) -> bool:
+        """Whether lost messages leave its limit unchanged, although it cannot use stale ones."""
+        return False
+
+    @default
+    def needs_held_out(self) -> bool:
+        """Whether the method itself, and not its screen, requires held-out rows to validate models."""
+        return False
+
+    @default
+    def divides_rows(self) -> bool:
+        """Whether each vector of a message is a model for a subset of the rows; see ``judging_tasks``."""
+        return False
+
+    @default
+    def renormalises(self) -> bool:
+        """Whether the weight of a silent neighbour is spread over all other weights, instead of added to the own one.
+
+        The survivors of a failure then still reach consensus, but a rank counts less the more neighbours it has lost.
+        """
+        return False
+
+    @default
+    def stable_between(self) -> tuple[float, float]:
+        """The range of the mixing matrix's eigenvalues, other than 1, in which the method does not diverge."""
+        return -1.0, 1.0
+
+    @default
+    def needs_plain_links(self) -> bool:
+        """Whether its momentum or corrections can diverge unless links are plain; see `for_links`."""
+        return False
+
+    def for_links(self, plain_links: bool) -> Self:
+        """Choose defaults that suit the links of the run.
+
+        Parameters
+        ----------
+        plain_links : bool
+            Whether all links go both ways, are active in every round, and have no coarse compressor.
+
+        Returns
+        -------
+        Method
+            The method with these defaults.
+        """
+        return self
+
+    def _bind_to_graph(self, info: Any) -> Method:
+        """Return the method for the undirected graph that this ``GraphInfo`` describes."""
+        return self
+
+    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+        """Decide the settings that depend on the run. Raise CompatibilityError if no settings suit it.
+
+        An override adds its decisions to those of its base classes. The planner applies and reports them.
+        """
+        return []
+
+    def _unwrap(self) -> Method:
+        """Return the method inside the wrappers for private layers and streams."""
+        return self
+
+    def _screened_form(self) -> Self | None:
+        """Return the method with the defence that ``--screen auto`` turns on, or None if it has no such form."""
+        return None
+
+    def _declare_bound(self) -> Claim | None:
+        """Return what bounds an attack over a whole run, for a method that reads the messages itself."""
+        return None
+
+    def exposure(self) -> str:
+        """Describe the harm that a Byzantine rank can do despite the screen, and how to avoid it.
+
+        Returns
+        -------
+        str
+            The rest of a warning that begins with the method's name. It is empty if the method has a defence.
+        """
+        # A method that relies on the spectrum of the graph takes exact averages, so one wrong message reaches all.
+        if Needs.STATIC in self.needs:
+            return "has no defence: a malicious or missing message spoils every average."
+        if Needs.UNSCREENED in self.needs:
+            return "asks no screen and states no defence of its own."
+        return ""
+
+    def broken_sum(self) -> str:
+        """Describe an invariant that a screen or a Byzantine rank breaks permanently, and how to avoid that.
+
+        Returns
+        -------
+        str
+            The rest of a warning that begins with the method's name. It is empty if there is no such invariant.
+        """
+        # Columns that sum to one preserve the sum over all ranks, and a screen changes these column sums.
+        if Needs.DOUBLY_STOCHASTIC in self.needs:
+            return "keeps a sum over all ranks that a malicious message or a screen breaks, and the error stays."
+        return ""

@@ -1,0 +1,91 @@
+"""The settings of a run while it is planned: what the user has asked for, and what has been decided since.
+
+The request never changes. Each choice of the planner goes through ``Settings.decide``, which records it and turns it
+into a warning if it overrules the user. Notes, ``dmtl check`` and the footnotes of studies are made of these records.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any, NamedTuple, TypeVar, cast
+
+import msgspec
+
+from dmtl.core._decision import METHOD, Decision, Notice
+from dmtl.core.types import Method
+from dmtl.experiment.config import Config, is_stated
+from dmtl.experiment.specs import Given, make
+
+__all__ = ["Decision", "Notice", "Settings", "list_sentences"]
+
+M = TypeVar("M", bound=Method)
+
+_ONLY_COMPLETED = ("algorithm", "screen")
+"""A decision on one of these components resolves ``auto`` or fills a gap, and so overrules nothing."""
+_OPEN_VALUES = {"rounds": 0, "eval_every": 0, "stop": ""}
+"""The values by which a user leaves a setting to dmtl, where that value is not ``auto``."""
+
+
+class Settings(NamedTuple):
+    """The request and the decisions so far. It is immutable, so that the planner can try several screens."""
+
+    request: Config
+    config: Config
+    """The request with the decisions applied."""
+    decisions: tuple[Decision, ...] = ()
+    """One record for each setting that has been decided."""
+
+    def find_stated(self, setting: str) -> Any:
+        """Return the value that the user has stated for a setting, or None if it was left open."""
+        value = None
+        if setting.startswith(METHOD):
+            value = self._find_stated_for_method(setting.removeprefix(METHOD))
+        elif setting in Config.__struct_fields__ and is_stated(self.request, setting):
+            value = getattr(self.request, setting)
+        return None if value == _OPEN_VALUES.get(setting, "auto") else value
+
+    def decide(self, setting: str, value: Any, reason: str, notice: Notice = Notice.CHECK) -> Settings:
+        """Give a setting its value, and record why. The caller applies a setting of a component to that component."""
+        stated = None if setting in _ONLY_COMPLETED else self.find_stated(setting)
+        if stated is not None and stated != value:
+            decision = Decision(setting, value, reason, Notice.WARNING, stated)
+        else:
+            decision = Decision(setting, value, reason, notice)
+        others = [earlier for earlier in self.decisions if earlier.setting != setting]
+        settings = self._replace(decisions=(*others, decision))
+        return settings.spell_out(**{setting: value}) if setting in Config.__struct_fields__ else settings
+
+    def record(self, decisions: Iterable[Decision]) -> Settings:
+        """Make several decisions in turn."""
+        settings = self
+        for decision in decisions:
+            settings = settings.decide(decision.setting, decision.value, decision.reason, decision.notice)
+        return settings
+
+    def change_method(self, method: M, decisions: list[Decision]) -> tuple[Settings, M]:
+        """Record decisions on the settings of a method, and return the method that has them."""
+        values = {decision.setting.removeprefix(METHOD): decision.value for decision in decisions}
+        changes = {name: value for name, value in values.items() if value != getattr(method, name)}
+        return self.record(decisions), replace(cast(Any, method), **changes) if changes else method
+
+    def spell_out(self, **values: Any) -> Settings:
+        """Write settings in the form in which they are stored, such as a component with all its declared defaults."""
+        return self._replace(config=msgspec.structs.replace(self.config, **values))
+
+    def _find_stated_for_method(self, name: str) -> Any:
+        spec = self.request.algorithm
+        if name not in spec and "" not in spec:
+            return None
+        method = make("algorithm", spec)
+        value = getattr(method, name, None)
+        if name in spec and not isinstance(spec, Given):
+            return value
+        # Neither an object nor a value without its key tells which settings the user has named.
+        field = getattr(method, "__dataclass_fields__", {}).get(name)
+        return None if field is None or value == field.default else value
+
+
+def list_sentences(decisions: Iterable[Decision], *notices: Notice) -> tuple[str, ...]:
+    """Return the sentences of the decisions that have one of these notices, each once."""
+    return tuple(dict.fromkeys(decision.describe() for decision in decisions if decision.notice in notices))

@@ -1,0 +1,68 @@
+"""The rules of the defence for settings of earlier formats, with which a stored study continues as it began.
+
+Each class overrides what the next format has changed.
+"""
+
+from __future__ import annotations
+
+from dmtl.core.types import Method
+from dmtl.experiment._defence.auto_screen import JUDGING_SCREEN, DefenceRules, Judging
+from dmtl.experiment._defence.bounds import exposed
+from dmtl.experiment.config import Config
+from dmtl.experiment.specs import Spec
+from dmtl.experiment.stages.network import Network
+
+__all__ = ["choose_rules"]
+
+
+class _Format9(DefenceRules):
+    yielding_options: tuple[str, ...] = ("tune",)
+    protects_all_methods = False
+    honours_held_out = False
+
+
+class _Format8(_Format9):
+    is_blind = False
+
+    def have_different_tasks(self, config: Config, has_natural_tasks: bool) -> bool:
+        return has_natural_tasks
+
+    def prefers_personalising(self, config: Config, tasks_differ: bool) -> bool:
+        return tasks_differ
+
+    def choose_outright(self, config: Config) -> Spec | None:
+        return None
+
+    def choose_budget(self, network: Network) -> int:
+        return max(exposed(network.topology, network.byzantine).values(), default=1)
+
+    def substitute(self, name: str) -> str:
+        return name
+
+
+class _Format7(_Format8):
+    yielding_options = ()
+
+    def prefers_personalising(self, config: Config, tasks_differ: bool) -> bool:
+        return False
+
+
+class _Format6(_Format7):
+    follows_method = False
+
+    def list_candidates(
+        self, config: Config, method: Method, network: Network, tasks_differ: bool, judging: Judging
+    ) -> list[Spec]:
+        if method.self_contained:
+            return [{"name": "average"}]
+        if tasks_differ and judging is not Judging.IMPOSSIBLE:
+            return [{"name": JUDGING_SCREEN}]
+        return [{"name": "cs-plus", "b": self.choose_budget(network)}]
+
+
+_EARLIER_RULES = {6: _Format6, 7: _Format7, 8: _Format8, 9: _Format9}
+
+
+def choose_rules(number: int) -> DefenceRules:
+    """Return the rules for settings of a format."""
+    return _EARLIER_RULES.get(max(number, min(_EARLIER_RULES)), DefenceRules)()
