@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -23,14 +23,13 @@ from dmtl.algorithms.wrappers.tuned import Choice
 from dmtl.core._decision import Decision
 from dmtl.core._needs import Sharing
 from dmtl.core.node import Node
-from dmtl.core.task import TaskSettings
+from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Algorithm, Compressor, Mat, Method, Screen, Vec
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
 from dmtl.experiment._caches import once
 from dmtl.experiment._decisions import Settings
-from dmtl.experiment._defence.bounds import starts_alone
 from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
 from dmtl.experiment._rank_tasks import RankTasks, TaskCache
 from dmtl.experiment.builder import Builder
@@ -378,9 +377,10 @@ class Plan:
         CompatibilityError
             If its task does not suit the method or the screen.
         """
-        node = self._make_tuned_node(rank) if self.config.tune else self._make_node(rank)
-        if self.config.personalise and node.message_shape[0]:  # A survivor without neighbours trains locally.
-            self._add_personalising(node)
+        final = self._final
+        task = final._tasks.get(rank)
+        add_tuning = partial(self._add_tuning, rank) if self.config.tune else None
+        node = final._factory.node(rank, task, final._tasks.is_stochastic(task), add_tuning)
         if not (self.config.tune or self.byzantine or self.setup):
             # Nothing else needs the task, and a caller may create one node at a time to save memory.
             self._cache.tasks.pop(rank, None)
@@ -454,30 +454,10 @@ class Plan:
             cache(lambda rank: as_shared(self._tasks.get(rank), self.config)),
             lambda: self._tasks.gather_lipschitz_constants(self.method),
             forgers,
-        )
-
-    def _make_node(self, rank: int) -> Node:
-        task = self._tasks.get(rank)
-        return self._factory.node(rank, task, self._tasks.is_stochastic(task))
-
-    def _add_personalising(self, node: Node) -> None:
-        """Wrap the node's method in the last step, outside of its stopping criterion and its tuning."""
-        from dmtl.algorithms._auto.alone import AUTO_PARAMETERS
-        from dmtl.algorithms.wrappers._personalised.method import Personalised  # Other runs need not load it.
-
-        node.algorithm = Personalised(
-            node.algorithm,
-            self.config.rounds,
-            self.topology.size,
             self._cache.local_fits,
-            starts_alone(self.config, self.screen),
-            has_twin=bool(self.byzantine and self.config.twin),
-            # No figure of a run rests on a Byzantine rank's final model, and for a wide task the step takes seconds.
-            skips_last_step=node.view.rank in self.byzantine and node.task.dim > AUTO_PARAMETERS,
         )
-        node.rule.algorithm = node.algorithm  # The rule keeps what it has noted of the method, and so mixes as before.
 
-    def _make_tuned_node(self, rank: int) -> Node:
+    def _add_tuning(self, rank: int, final_method: Algorithm[Any], final_task: Task) -> Algorithm[Any]:
         from dmtl.experiment._tuning_folds import make_fold_builder
 
         has_folds = self._grid.folds > 1
@@ -494,7 +474,7 @@ class Plan:
             method = variant._factory.method(rank, task, variant._tasks.is_stochastic(task), trial=not final)
             return Choice(method, task)
 
-        return self._grid.wrap_node(self._final._make_node(rank), choose, lambda: self._final._factory.reach)
+        return self._grid.add_trials(final_method, final_task, choose, lambda: self._final._factory.reach)
 
     @cached_property
     def _grid(self) -> TuningGrid:

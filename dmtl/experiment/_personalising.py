@@ -10,7 +10,8 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Method, Needs
 from dmtl.experiment._decisions import Settings
-from dmtl.experiment._defence.auto_screen import asks_screen, is_auto
+from dmtl.experiment._defence.auto_screen import is_auto
+from dmtl.experiment._defence.budget import bind_screened
 from dmtl.experiment._situation import Situation
 from dmtl.experiment.config import Config
 from dmtl.experiment.registry import BUILTIN
@@ -40,7 +41,7 @@ def decide_personalising(settings: Settings, method: Method, situation: Situatio
     # Off is stored as None, so that such a run has the digest that it had before there was this setting.
     if config.personalise is False or not is_auto(config):
         return settings.spell_out(personalise=None)
-    is_only_defence = rules.protects_all_methods and _lacks_defence(method, situation)
+    is_only_defence = rules.protects_all_methods and bool(bind_screened(method, situation.info).exposure())
     if not (is_only_defence or rules.prefers_personalising(config, situation.tasks_differ)):
         return settings.decide("personalise", None, "the ranks share one task, so their models are not personalised.")
     proposal = settings
@@ -50,11 +51,6 @@ def decide_personalising(settings: Settings, method: Method, situation: Situatio
     if obstacle := _find_obstacle(proposal.config, method, situation):
         return settings.decide("personalise", None, f"personalising {obstacle}.")
     return proposal.decide("personalise", True, _NOTE, Notice.LOG)
-
-
-def _lacks_defence(method: Method, situation: Situation) -> bool:
-    """Return whether a method has no defence of its own, and would not call a screen either."""
-    return not asks_screen(method, situation.info) and bool(situation.bind(method).exposure())
 
 
 def _find_obstacle(config: Config, method: Method, situation: Situation) -> str:

@@ -21,15 +21,13 @@ from dmtl.algorithms.wrappers.voted import Voted
 from dmtl.core._needs import Sharing
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import CompatibilityError
-from dmtl.core.node import Node
-from dmtl.core.task import TaskSettings
+from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Algorithm, Method, Needs, Screen
 from dmtl.experiment._tuning_folds import choose_trial_solver
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.termination import ADMM_TRIAL, FOLD_TRIAL, HINGE, TRIAL, TRIAL_BESIDE
 from dmtl.experiment.tuning import Candidates, candidates, swept
 from dmtl.formats.table import FIRST_FORMAT_WITH_RARE_EVENTS
-from dmtl.screens.compiled import use_sums
 
 __all__ = ["Indices", "TuningGrid"]
 
@@ -119,11 +117,11 @@ class TuningGrid:
         trials = [choose((*indices, 0), False) for indices in points if self.folds > 1]
         return [*(choose(indices, True) for indices in points), *trials]
 
-    def _find_largest_shape(self, node: Node, choices: list[Choice]) -> tuple[int, int]:
+    def _find_largest_shape(self, parameters: int, choices: list[Choice]) -> tuple[int, int]:
         """Return a shape that holds the messages of all variants. Raises CompatibilityError if padding cannot help."""
         vectors, lengths = map(set, zip(*(method.message_shape(task) for method, task in choices), strict=True))
         obstacles = {
-            "the number of parameters": any(task.dim != node.task.dim for _, task in choices),
+            "the number of parameters": any(task.dim != parameters for _, task in choices),
             "the size of messages, and with Byzantine ranks or a screen each rank chooses for itself": (
                 len(vectors) * len(lengths) > 1 and self.rounds_per_trial
             ),
@@ -137,25 +135,23 @@ class TuningGrid:
             )
         return max(vectors), max(lengths)
 
-    def wrap_node(self, node: Node, choose: Callable[[Indices, bool], Choice], reach: Callable[[], Reach]) -> Node:
-        """Return a node that runs the trials and then the best variant.
+    def add_trials(
+        self, method: Algorithm[Any], task: Task, choose: Callable[[Indices, bool], Choice], reach: Callable[[], Reach]
+    ) -> Algorithm[Any]:
+        """Return the method that runs the trials and then the best variant.
 
-        ``node`` is the rank's node in the final run, ``choose`` returns its method and task in any variant, and
+        ``method`` and ``task`` are those of a rank in the final run, ``choose`` returns them for any variant, and
         ``reach`` describes how ranks average over the network.
         """
-        averages = node.message_shape[0] and not self.rounds_per_trial
+        averages = method.message_shape(task)[0] and not self.rounds_per_trial
         choices = self._list_shaped_choices(choose)
-        shape = self._find_largest_shape(node, choices)
-        is_padded = any(variant.message_shape(task) != shape for variant, task in choices)
-        arguments = (node.algorithm, self._candidates.paths, choose, shape, reach() if averages else Reach())
-        method: Algorithm[Any]
+        shape = self._find_largest_shape(task.dim, choices)
+        is_padded = any(variant.message_shape(own_task) != shape for variant, own_task in choices)
+        arguments = (method, self._candidates.paths, choose, shape, reach() if averages else Reach())
         if self._robust:
             rounds = 0 if self.config.stop else self.config.rounds
             voted = Voted(
                 *arguments, self.rounds_per_trial, rounds, self.folds, is_padded=is_padded, unit=self._loss_unit
             )
-            method = swept(voted, self.config.tune, node.task)
-        else:
-            method = Tuned(*arguments, is_padded=is_padded)
-        tuned = Node(node.view, node.task, method, self.screen, node.attack, node.channel, self.config.dtype)
-        return use_sums(tuned, self.config.sums)
+            return swept(voted, self.config.tune, task)
+        return Tuned(*arguments, is_padded=is_padded)

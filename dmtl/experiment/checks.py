@@ -44,7 +44,6 @@ from dmtl.experiment._defence.screen_checks import (
     object_to_data,
     object_to_graph,
     sends_models,
-    warn_of_exposure,
     warn_of_small_draws,
 )
 from dmtl.experiment.config import Config
@@ -146,7 +145,6 @@ def _check_common(
     return [
         *forced,
         *_check_stability(method, topology, config),
-        *warn_of_exposure(method, screen, byzantine, config),
         *_check_links(method, conditions, config),
     ]
 

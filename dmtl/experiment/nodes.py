@@ -21,6 +21,7 @@ from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen, View
+from dmtl.experiment._defence.bounds import starts_alone
 from dmtl.experiment.checks import on_rank
 from dmtl.experiment.config import Config
 from dmtl.experiment.termination import TRIAL_ROUNDS, certifies, parse_stop
@@ -30,6 +31,7 @@ from dmtl.screens.average import Average
 from dmtl.screens.compiled import use_sums
 
 if TYPE_CHECKING:
+    from dmtl.algorithms._auto.alone import LocalFits
     from dmtl.attacks._teaching import Backdoor
 
 __all__ = ["NodeFactory", "common_smoothness", "lipschitz"]
@@ -60,14 +62,23 @@ class NodeFactory:
     """Returns the Lipschitz constants of all ranks; see ``lipschitz``."""
     forgers: Mapping[int, Algorithm[Any]] = field(default_factory=dict)
     """Byzantine ranks that run a dishonest form of the method in place of their attack on messages."""
+    local_fits: LocalFits = field(default_factory=dict, compare=False)
+    """The models of learning alone, which the last step shares with the baseline."""
     _by_smoothness: dict[float, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
     """The method with its default step size, by Lipschitz constant."""
     _with_stopping: dict[Any, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
     """A cache of the methods wrapped in their stopping criterion."""
 
-    def node(self, rank: int, task: Task, stochastic: bool) -> Node:
+    def node(
+        self,
+        rank: int,
+        task: Task,
+        stochastic: bool,
+        add_tuning: Callable[[Algorithm[Any], Task], Algorithm[Any]] | None = None,
+    ) -> Node:
         """Create a rank's node. ``stochastic`` says whether its gradients are taken on mini-batches.
 
+        The method is wrapped in its stopping criterion, then by ``add_tuning``, and then in the last step.
         Raises ConfigError or CompatibilityError if its data or its task do not suit the run.
         """
         if self._backdoor and isinstance(task, Classifier) and task.classes:
@@ -84,6 +95,10 @@ class NodeFactory:
         if channel and channel.compressor and self.config.own_vector == "copy":
             damped = method.consensus and self.config.algorithm["name"] not in _WHOLE_STEP
             channel.gamma = channel.compressor.step if damped else 1.0
+        if add_tuning:
+            method = add_tuning(method, task)
+        if self.config.personalise and shape[0]:  # A survivor without neighbours trains locally.
+            method = self._add_personalising(method, rank, task, is_tuned=add_tuning is not None)
         return use_sums(Node(view, task, method, self.screen, attack, channel, self.config.dtype), self.config.sums)
 
     def method(self, rank: int, task: Task, stochastic: bool, trial: bool = False) -> Algorithm[Any]:
@@ -107,6 +122,22 @@ class NodeFactory:
                 stopping = replace(stopping, most=TRIAL_ROUNDS + 10 * stopping.first)
             self._with_stopping[key] = stopping
         return self._with_stopping[key]
+
+    def _add_personalising(self, method: Algorithm[Any], rank: int, task: Task, is_tuned: bool) -> Algorithm[Any]:
+        """Wrap the method in the last step."""
+        from dmtl.algorithms._auto.alone import AUTO_PARAMETERS
+        from dmtl.algorithms.wrappers._personalised.method import Personalised  # Other runs need not load it.
+
+        return Personalised(
+            method,
+            self.config.rounds,
+            self.info.topology.size,
+            self.local_fits,
+            starts_alone(self.config, self.screen) and not is_tuned,  # The final run's settings have no --tune.
+            has_twin=bool(self.byzantine and self.config.twin),
+            # No figure of a run rests on a Byzantine rank's final model, and for a wide task the step takes seconds.
+            skips_last_step=rank in self.byzantine and task.dim > AUTO_PARAMETERS,
+        )
 
     def _add_stopping(self, method: Algorithm[Any], shape: tuple[int, int], stochastic: bool) -> Until:
         """Wrap the method in its stopping criterion."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from dmtl.experiment._personalising import can_advise
-from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES
+from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_variant
 
 __all__ = ["advise_on_loss"]
 
@@ -23,8 +23,11 @@ def advise_on_loss(config: Mapping[str, Any], is_attacked: bool, is_screened: bo
     if method in ("mixed-model", "empirical-bayes"):
         return ""
     if is_attacked and not is_screened and method != "local":
-        relative = f"--algorithm {DEFENDED_RELATIVES[method]} " if method in DEFENDED_RELATIVES else ""
-        return f"Try {relative}--screen auto."
+        if method in DEFENDED_RELATIVES:
+            return f"Try --algorithm {DEFENDED_RELATIVES[method]} --screen auto."
+        # A screened variant needs what the last step needs, and a run that could not have the variant got that step.
+        lacks_variant = is_variant({"name": method, "screened": True}) and not can_advise({**config, "stop": ""})
+        return "Try --algorithm laplacian --screen auto." if lacks_variant else "Try --screen auto."
     reason = f"{_describe_common_model(method, config.get('data', {}))}. " if method in _ONE_MODEL else ""
     if is_attacked and can_advise(config):
         return f"{reason}Try --personalise."

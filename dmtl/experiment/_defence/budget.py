@@ -24,7 +24,14 @@ from dmtl.experiment.specs import BUDGETS, Given, Spec, describe_screen, make_sc
 from dmtl.experiment.specs import settings as list_settings
 from dmtl.experiment.stages.network import Network
 
-__all__ = ["choose_budget", "decide_budgets", "find_screened_needs", "list_open_budgets", "with_budget"]
+__all__ = [
+    "bind_screened",
+    "choose_budget",
+    "decide_budgets",
+    "find_screened_needs",
+    "list_open_budgets",
+    "with_budget",
+]
 
 
 def list_open_budgets(chain: list[Spec]) -> list[str]:
@@ -93,8 +100,13 @@ def decide_budgets(settings: Settings, method: Method, network: Network, info: G
 
 def find_screened_needs(method: Method, info: GraphInfo) -> Needs:
     """Return what a method needs in a run that has a screen."""
+    return bind_screened(method, info).needs
+
+
+def bind_screened(method: Method, info: GraphInfo) -> Method:
+    """Return a method on its graph, with the defaults that it takes in a run that has a screen."""
     if isinstance(method, BoundedForce):
         method = method.defended(True, 0)
     if not info.topology.directed:
         method = method._bind_to_graph(info)
-    return method.needs
+    return method

@@ -39,7 +39,7 @@ def decide_screen(
         return _add_guarantee(plan, guarantee, "--screen auto looks for one that holds.")
     judging = Judging.SOUND if situation.can_hold_out else Judging.IMPOSSIBLE
     screen, plan, guarantee = _try_candidates(settings, method, situation, judging, complete_plan)
-    if plan.screen.linear:
+    if screen["name"] == "average":
         settings = settings_of(plan).decide("screen", plan.config.screen, "the method does not use a screen.")
     else:
         settings = settings_of(plan).decide("screen", plan.config.screen, _explain(screen, guarantee), Notice.NOTE)

@@ -27,7 +27,6 @@ from dmtl.screens.piped import Piped
 
 __all__ = [
     "BEYOND",
-    "advise_defence",
     "check_changing",
     "check_screen",
     "describe_shortfalls",
@@ -178,24 +177,30 @@ def name_task(task: Task) -> str:
     return type(task.task if isinstance(task, PlainTask) else task).__name__.removesuffix("Task")
 
 
-def warn_of_exposure(method: Method, screen: Screen, byzantine: Collection[int], config: Config) -> Iterator[str]:
-    """Yield what a Byzantine rank or the screen does to a method, and which method to take in its place."""
+def warn_of_exposure(
+    method: Method, screen: Screen, byzantine: Collection[int], config: Config, is_auto: bool
+) -> Iterator[str]:
+    """Yield what a Byzantine rank or the screen does to a method, and which method to take in its place.
+
+    A run ``is_auto`` if the user has asked for ``--screen auto``.
+    """
     name = config.algorithm["name"]
-    if byzantine and (exposure := method.exposure()):
-        yield f"{name!r} {exposure}{advise_defence(config)}"
+    if (byzantine or is_auto) and (exposure := method.exposure()):
+        opening = "" if byzantine else "despite --screen auto, "
+        yield f"{opening}{name!r} {exposure}{_advise_defence(config, is_auto)}"
     if Needs.UNSCREENED in method.needs and not screen.linear:
-        yield f"{name!r} asks no screen, so {config.screen[-1]['name']!r} has no effect.{advise_defence(config)}"
+        yield f"{name!r} asks no screen, so {config.screen[-1]['name']!r} has no effect.{_advise_defence(config, is_auto)}"
     if (byzantine or not screen.linear) and (broken := method.broken_sum()):
-        yield f"{name!r} {broken}{advise_defence(config)}"
+        yield f"{name!r} {broken}{_advise_defence(config, is_auto)}"
 
 
-def advise_defence(config: Config) -> str:
+def _advise_defence(config: Config, is_auto: bool) -> str:
     """Return a sentence, after a space, that leads to the screened form of a run's method or to a defended relative."""
     method = make("algorithm", config.algorithm)
     if screened := method._screened_form():
-        return "" if screened == method else " --screen auto turns its defence on."
+        return "" if is_auto or screened == method else " --screen auto turns its defence on."
     takes_cap = method._force_limit and config.algorithm.get("relations") != "learned"
-    if takes_cap and config.screen[-1]["name"] == "average":
+    if takes_cap and not is_auto and config.screen[-1]["name"] == "average":
         return " --screen auto turns its defence on."
     relative = DEFENDED_RELATIVES.get(config.algorithm["name"])
     return f" The nearest method with a defence is {relative!r} with --screen auto." if relative else ""

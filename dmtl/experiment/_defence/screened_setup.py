@@ -71,7 +71,7 @@ def plan_screened(method: Screenable, draft: Draft) -> Plan:
     if config.shared_rows:
         warnings += ("the tasks have the same rows, so the screened form may take their common noise for a signal.",)
     algorithm = Screened(Session(form, plan.info, codec, schedule, selection))
-    settings = settings_of(plan).decide(_SCREENED, True, _VARIANT_NOTE, Notice.NOTE)
+    settings = settings_of(plan).decide("algorithm", plan.config.algorithm, _VARIANT_NOTE, Notice.NOTE)
     return with_settings(plan, settings, algorithm=algorithm, warnings=warnings, setup=_seal)
 
 

@@ -12,7 +12,7 @@ from dmtl.experiment._defence.auto_screen import (
     is_auto,
 )
 from dmtl.experiment._defence.powerless import warn_of_powerless
-from dmtl.experiment._defence.screen_checks import advise_defence
+from dmtl.experiment._defence.screen_checks import warn_of_exposure
 from dmtl.experiment._own_components import warn_of_ignored_batches
 from dmtl.experiment._situation import Situation
 from dmtl.experiment.checks import check_run
@@ -58,8 +58,7 @@ def check_method(settings: Settings, method: Method, bound: Method, screen: Scre
     config = settings.config
     _, topology, changing, compressor, conditions, byzantine, _ = situation.network
     warnings = check_run(bound, screen, topology, conditions, changing, compressor, byzantine, config)
-    if is_auto(settings.request) and not byzantine and (exposure := bound.exposure()):
-        warnings.append(f"despite --screen auto, {config.algorithm['name']!r} {exposure}{advise_defence(config)}")
+    warnings += warn_of_exposure(bound, screen, byzantine, config, is_auto(settings.request))
     warnings += warn_of_powerless(method, byzantine)
     warnings += warn_of_ignored_batches(method, config, situation.tasks)
     if unfinished := describe_unfinished(method, config):

@@ -22,13 +22,10 @@ from tests.support.networks import quadratics
 
 WITHHELD = {
     "The planner asks the method itself.": """
-        _absorbs_task_level_effects _adapt _amplifies _bind_to_graph _convergence _count_trial_rounds _declare_bound
-        _default_rounds _for_repetition _force_limit _has_certificate _is_accelerated _is_asynchronous _learns_alone
-        _offers_halves _outlasts_stream _personalises _preferred_screen _screen_for_few_rows _screened_form
-        _screens_only_models _sends_step_count _sharing _trains_private_layers _uses_halves for_links holds_out
-        needs_held_out needs_plain_links planned_rounds self_contained stable_between step_size steps_anywhere
-        strengths tolerates_loss
-        _choose_solver _for_attackers _for_fixed_rows _for_incomplete_rounds _limit_steps _object_to_stream
+        _amplifies _bind_to_graph _convergence _count_trial_rounds _decide_settings _declare_bound _default_rounds
+        _force_limit _personalises _preferred_screen _screen_for_few_rows _screened_form _screens_only_models _sharing
+        for_links holds_out needs_held_out needs_plain_links planned_rounds self_contained stable_between step_size
+        steps_anywhere strengths tolerates_loss
     """,
     "It depends on what a wrapper does with states and messages.": "init step _read_models _unwrap",
     "It only saves time or space.": "meanwhile _joint_rounds _keeps_model _prepare _shorten_final",
