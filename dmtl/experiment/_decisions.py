@@ -23,7 +23,7 @@ M = TypeVar("M", bound=Method)
 
 _ONLY_COMPLETED = ("algorithm", "screen")
 """A decision on one of these components resolves ``auto`` or fills a gap, and so overrules nothing."""
-_OPEN_VALUES = {"rounds": 0, "eval_every": 0, "stop": ""}
+_OPEN_VALUES = {"rounds": 0, "eval_every": 0, "stop": "", "tune": ""}
 """The values by which a user leaves a setting to dmtl, where that value is not ``auto``."""
 
 

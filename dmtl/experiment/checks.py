@@ -44,6 +44,7 @@ from dmtl.experiment._defence.screen_checks import (
     object_to_data,
     object_to_graph,
     sends_models,
+    warn_of_exposure,
     warn_of_small_draws,
 )
 from dmtl.experiment.config import Config
@@ -87,9 +88,12 @@ def check_run(
     compressor: Compressor | None,
     byzantine: Collection[int],
     config: Config,
+    is_auto: bool = False,
 ) -> list[str]:
-    """Check everything that is the same on all ranks, and return the warnings."""
-    warnings = _check_common(method, screen, topology, conditions, byzantine, config)
+    """Check everything that is the same on all ranks, and return the warnings. The screen ``is_auto`` or named."""
+    warnings = _check_common(method, screen, topology, byzantine, config)
+    warnings += warn_of_exposure(method, screen, byzantine, config, is_auto)
+    warnings += _check_links(method, conditions, config)
     if changing:
         warnings += check_changing(screen, changing, byzantine, config)
     if changing and not byzantine and not (method.needs & (Needs.UNSCREENED | Needs.EDGEWISE) or config.personalise):
@@ -110,14 +114,9 @@ def has_plain_links(topology: Topology, changes: bool, compressor: Compressor | 
 
 
 def _check_common(
-    method: Method,
-    screen: Screen,
-    topology: Topology,
-    conditions: Conditions,
-    byzantine: Collection[int],
-    config: Config,
+    method: Method, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config
 ) -> list[str]:
-    """Check method, screen, graph and links against each other, and return the warnings."""
+    """Check method, screen and graph against each other, and return the warnings."""
     name = config.algorithm["name"]
     graph = config.topology["name"]
     if Needs.UNDIRECTED in method.needs and topology.directed:
@@ -142,11 +141,7 @@ def _check_common(
             forced += [mark(Kind.UNBOUNDED, BEYOND + shortfall) for shortfall in shortfalls]
         else:
             forced += _raise_unless_forced(shortfalls, config)
-    return [
-        *forced,
-        *_check_stability(method, topology, config),
-        *_check_links(method, conditions, config),
-    ]
+    return [*forced, *_check_stability(method, topology, config)]
 
 
 def _check_unused(method: Method, config: Config) -> list[str]:

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple, cast
 
 from dmtl.algorithms._auto.networks._median_pull import ADAM_STEP, MedianPull
 from dmtl.algorithms._auto.networks._validated_pull import ValidatedPull
-from dmtl.algorithms.common.solvers import Accelerated
-from dmtl.algorithms.coupled.local import Local
+from dmtl.algorithms.common.solvers import Accelerated, is_accelerated
+from dmtl.algorithms.coupled.local import Local, is_plain_local
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.algorithms.local_steps.steps import steps_of
@@ -136,9 +136,9 @@ def _solves_locally(method: Any, state: Any, task: Task) -> bool:
     """Return whether a method that has a step size does more than gradient steps on this task."""
     if isinstance(method, Local):
         has_solution = isinstance(task, Solved) and task.solution is not None
-        return bool(method.best or (method._learns_alone and method.step_size is None and has_solution))
+        return bool(method.best or (is_plain_local(method) and method.step_size is None and has_solution))
     if isinstance(method, Accelerated):
-        return method._is_accelerated and getattr(state, "ahead", ()) is not None
+        return is_accelerated(method) and getattr(state, "ahead", ()) is not None
     return any(_is_method(method, path) for path in _INNER_SOLVES)
 
 

@@ -73,7 +73,7 @@ def test_defaults_of_an_object_or_of_a_printed_configuration_are_not_stated():
 
 
 @pytest.mark.parametrize(
-    "settings", [{"algorithm": "resilient-mtl"}, {"algorithm": "diffusion", "screen": "auto", "task": "huber"}]
+    "settings", [{"algorithm": "resilient-mtl"}, {"algorithm": "diffusion", "screen": "auto", "personalise": False}]
 )
 def test_a_choice_that_needs_held_out_rows_is_avoided_on_request(settings):
     assert make_plan(**settings).config.held_out == 0.3
@@ -116,7 +116,9 @@ def test_a_method_without_a_defence_gets_the_last_step_even_for_equal_tasks(meth
 
 
 def test_a_run_whose_loss_has_no_screened_form_is_not_advised_what_it_has_tried():
-    run = make_plan(algorithm="dmtrl", task="huber", screen="auto", byzantine=1, stop="stalled=50")
+    run = make_plan(
+        algorithm="dmtrl", task="hinge", data="synthetic:classes=2", screen="auto", byzantine=1, stop="stalled=50"
+    )
     assert run.config.stop == "stalled=50"
     assert "--screen auto has no effect" in run.warnings[0]
     assert "turns its defence on" not in " ".join(run.warnings)

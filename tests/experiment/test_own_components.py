@@ -140,5 +140,5 @@ def test_plan_says_that_own_attack_reads_old_messages(attack):
 )
 def test_plan_says_when_messages_decide_the_solver(settings, is_said):
     run = plan(load({**RUN, "algorithm": "laplacian", **settings}))
-    assert any("takes solver=gradient" in sentence for sentence in run.inferences) == is_said
+    assert any("takes solver=gradient" in sentence for sentence in (*run.inferences, *run.warnings)) == is_said
     assert (run.config.algorithm["solver"] == "gradient") == bool(settings)

@@ -189,7 +189,8 @@ def warn_of_exposure(
         opening = "" if byzantine else "despite --screen auto, "
         yield f"{opening}{name!r} {exposure}{_advise_defence(config, is_auto)}"
     if Needs.UNSCREENED in method.needs and not screen.linear:
-        yield f"{name!r} asks no screen, so {config.screen[-1]['name']!r} has no effect.{_advise_defence(config, is_auto)}"
+        rule = config.screen[-1]["name"]
+        yield f"{name!r} asks no screen, so {rule!r} has no effect.{_advise_defence(config, is_auto)}"
     if (byzantine or not screen.linear) and (broken := method.broken_sum()):
         yield f"{name!r} {broken}{_advise_defence(config, is_auto)}"
 

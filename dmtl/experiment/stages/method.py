@@ -12,7 +12,6 @@ from dmtl.experiment._defence.auto_screen import (
     is_auto,
 )
 from dmtl.experiment._defence.powerless import warn_of_powerless
-from dmtl.experiment._defence.screen_checks import warn_of_exposure
 from dmtl.experiment._own_components import warn_of_ignored_batches
 from dmtl.experiment._situation import Situation
 from dmtl.experiment.checks import check_run
@@ -57,8 +56,9 @@ def check_method(settings: Settings, method: Method, bound: Method, screen: Scre
     """Return the warnings about a method, which is also given ``bound`` to the graph, or raise CompatibilityError."""
     config = settings.config
     _, topology, changing, compressor, conditions, byzantine, _ = situation.network
-    warnings = check_run(bound, screen, topology, conditions, changing, compressor, byzantine, config)
-    warnings += warn_of_exposure(bound, screen, byzantine, config, is_auto(settings.request))
+    warnings = check_run(
+        bound, screen, topology, conditions, changing, compressor, byzantine, config, is_auto(settings.request)
+    )
     warnings += warn_of_powerless(method, byzantine)
     warnings += warn_of_ignored_batches(method, config, situation.tasks)
     if unfinished := describe_unfinished(method, config):
