@@ -7,6 +7,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dmtl._inputs.text import list_some
 from dmtl.core.errors import ResultsError
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
@@ -58,6 +59,8 @@ class RunFiles(Observer):
         self._plan = plan
         self._number = 0
         """of this start"""
+        self._first_start = 0
+        """number of the first start of a run that resumes; 0 if it has no files"""
         self._resumed: int | None = None
         """the round from which this process resumes"""
         self.uneven = False
@@ -81,10 +84,36 @@ class RunFiles(Observer):
             sorted(set.intersection(*(set(self._saved.rounds(rank)) for rank in ranks)), reverse=True)
             for ranks in backend.ranks
         ]
-        reports = backend.gather([int((self.folder / loss_marker(last_run(self.folder))).exists()), *own[0]])
-        rounds = [known for _, *known in reports] if len(own) == 1 else own
+        first_start = last_run(self.folder)
+        reports = backend.gather([int((self.folder / loss_marker(first_start)).exists()), first_start, *own[0]])
+        # A host without files takes the number of the others, or its files would hide theirs in a common folder.
+        self._first_start = first_start or max(number for _, number, *_ in reports)
+        rounds = [known for _, _, *known in reports] if len(own) == 1 else own
         since = self._since(rounds, backend) if any(lost for lost, *_ in reports) else 0
+        self._check_hosts(rounds, since, backend)  # Hosts in another order may also have other data.
+        backend.together(lambda: check_identity(self.folder, self._plan))
         return self._goes_on(rounds, own[0], since, backend, run)
+
+    def _check_hosts(self, rounds: list[list[int]], since: int, backend: Backend) -> None:
+        """Raise ResultsError if ranks lack the round to resume from because their files are elsewhere; collective."""
+        plan = self._plan
+        common = resume_round(rounds, since)
+        lagging = {
+            rank: int(plan.process[rank])
+            for rank, index in self._index_rounds(backend).items()
+            if common not in rounds[index] and rank not in plan.conditions.later
+        }
+        if lagging:
+            from dmtl.runtime._misplaced_states import check_hosts  # Most runs need not load it.
+
+            check_hosts(self.folder, backend, lagging, has_saved=common > 0)
+
+    def _index_rounds(self, backend: Backend) -> dict[int, int]:
+        """Return the index of each rank's saved rounds. In a job these are gathered for whole processes."""
+        plan = self._plan
+        if len(backend.ranks) > 1:
+            return {rank: rank for rank in range(plan.topology.size)}
+        return {rank: index for rank, index in enumerate(plan.process.tolist()) if rank not in plan.conditions.later}
 
     def _since(self, rounds: list[list[int]], backend: Backend) -> int:
         """Return the first round to resume from, in a run that has lost a rank.
@@ -110,7 +139,6 @@ class RunFiles(Observer):
             check_free(self._plan.config)
         else:
             check_same(self.resume, self._plan)
-            check_identity(self.resume, self._plan)
         return last
 
     def _goes_on(self, rounds: list[list[int]], own: list[int], since: int, backend: Backend, run: Run) -> bool:
@@ -122,7 +150,8 @@ class RunFiles(Observer):
             self._resumed = max(own, default=0)
         else:
             first = self._resumed = resume_round(rounds, since)
-            late = dict(ranks_behind(rounds, since))
+            by_index = ranks_behind(rounds, since)
+            late = {rank: by_index[index] for rank, index in self._index_rounds(backend).items() if index in by_index}
         self.uneven = bool(late)
         behind = [rank for rank, round in late.items() if round < first]
         if first >= config.rounds and self._is_finished(behind, backend):
@@ -135,7 +164,7 @@ class RunFiles(Observer):
         for corrected in filter(None, (describe_stopped_screen(self._plan), describe_stopped_wrapper(self._plan))):
             run.tell(corrected)
         if late:
-            starts = ", ".join(f"rank {rank} from its own round {round}" for rank, round in late.items())
+            starts = list_some([f"rank {rank} from its own round {round}" for rank, round in late.items()], 8)
             run.tell(f"no {'recent round' if since else 'round'} was saved by all ranks: {starts}", warning=True)
         return True
 
@@ -183,7 +212,7 @@ class RunFiles(Observer):
         mine, ours = backend.gather_results(lambda: claim(self.folder, self._number))
 
         def prepare_folder() -> int:
-            run = self._number if self.resume is None else last_run(self.folder) or self._number
+            run = self._first_start or self._number
             # One process does it for all that share the folder.
             if check_claim(self.folder, self._number, ours) == mine:
                 prepare(self._plan, run if self.resume is None else 0, self._plan.answers() if backend.admits else b"")
