@@ -161,7 +161,7 @@ def _read_once(settings: Settings) -> tuple[Mapping[str, Any], Settings]:
 
 def _run(plan: Plan, backend: Backend, quiet: bool, resume: str, default_method: bool) -> int:
     if isinstance(backend, MpiBackend) or not isinstance(backend, Connected):  # Sites share no disk to choose by.
-        plan = with_new_folder(plan)
+        plan = with_new_folder(plan, backend.gather)
     files = RunFiles(plan, Path(resume) if resume else None)
     console = Console(plan, backend, quiet, default_method)
     outcome = Runner(plan, backend, [console], files=files, signals=True, progress=not quiet).run(judge=False)

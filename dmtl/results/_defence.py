@@ -27,6 +27,7 @@ from dmtl.experiment._defence.safeguard import name_defence
 from dmtl.experiment.families import name_screen
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import read_models
+from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
 from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, Defence, Influence, RankWeight
 from dmtl.results._model.fit_record import read_fit_record
 from dmtl.results._model.summary import FitSummary
@@ -88,6 +89,8 @@ class _Logs(NamedTuple):
     """Whether the method has called its screen on no rank."""
     used: dict[int, set[int]]
     """The neighbours of which each honest rank has used anything, if it has logged enough to tell."""
+    absent: Sequence[int] = ()
+    """The ranks whose events are missing or outdated."""
 
 
 def read_screen(config: Mapping[str, Any], start: Mapping[str, Any]) -> str:
@@ -97,7 +100,7 @@ def read_screen(config: Mapping[str, Any], start: Mapping[str, Any]) -> str:
 
 
 def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | None:
-    """Return the defence of a run; None if it has no Byzantine rank with events in this folder.
+    """Return the defence of a run; None if it has no Byzantine rank. A verdict needs the files of all ranks.
 
     The ``summary`` of a mixed model has the reasons for its weights, and is read unless it is given.
     """
@@ -106,9 +109,11 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
         return None
     method = config.get("algorithm", {}).get("name", "")
     logs = _read_logs(folder, config)
+    screen = visible(read_screen(config, first_start(folder)))
+    if logs.absent:
+        return _withhold_verdict(screen, logs)
     if not any(start.byzantine for start in logs.starts.values()):
         return None
-    screen = visible(read_screen(config, first_start(folder)))
     if not logs.is_evaluated:
         sentence = "the fate of the attack is unknown: no honest rank has logged a round here (a loop needs peer.log)"
         return Defence(screen, "unknown", sentence, (), outcome=sentence)
@@ -122,6 +127,16 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
     return _assess(config["byzantine"], method, screen, logs, summary, dead)
 
 
+def _withhold_verdict(screen: str, logs: _Logs) -> Defence:
+    """Return the defence for a part of a run. It has no weights, because these are means over all receivers."""
+    outcome = f"the harm of the attack is unknown: {describe_absent_ranks(logs.absent)}; for a verdict, {COPY_ADVICE}"
+    weakness = next((start.weakness for start in logs.starts.values() if start.weakness and not start.powerless), "")
+    guarantee = f"its influence was not bounded: {visible(weakness)}" if weakness else ""
+    isolation = _describe_isolation(logs)
+    sentence = "; ".join(filter(None, (outcome, guarantee, isolation)))
+    return Defence(screen, "unknown", sentence, (), outcome=outcome, guarantee=guarantee, isolation=isolation)
+
+
 def find_isolated(folder: Path) -> str:
     """Return a clause on the ranks of a run that have used no honest message; empty if there are none."""
     return _describe_isolation(_read_logs(folder, read_settings(folder)))
@@ -130,7 +145,8 @@ def find_isolated(folder: Path) -> str:
 def _read_logs(folder: Path, config: Mapping[str, Any]) -> _Logs:
     files = append_continuations(folder, list_ranks(folder))
     events = ((rank, list(_decode(log.lines))) for rank, log in files.items())
-    return _tally_events(events, config.get("algorithm", {}).get("name", ""), not config.get("time_varying"))
+    logs = _tally_events(events, config.get("algorithm", {}).get("name", ""), not config.get("time_varying"))
+    return logs._replace(absent=find_absent_ranks(folder, files))
 
 
 def judge_run(
@@ -232,7 +248,7 @@ def _describe_isolation(logs: _Logs) -> str:
     if not isolated:
         return ""
     who = f"rank {isolated[0]}" if len(isolated) == 1 else f"ranks {list_some(isolated, 3)}"
-    if len(isolated) == len(logs.starts) - len(attackers) > 1:
+    if not logs.absent and len(isolated) == len(logs.starts) - len(attackers) > 1:
         who = "all honest ranks" if attackers else "all ranks"
     if any(logs.used[rank] for rank in isolated):
         return f"{who} learnt alone or from attackers: no honest message was used in any logged round"

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Callable, Sequence
+from glob import escape
 from itertools import count
 from pathlib import Path
 
@@ -13,15 +16,25 @@ from dmtl.results.folder import run_folder
 __all__ = ["find_free_folder", "with_new_folder"]
 
 
-def with_new_folder(plan: Plan) -> Plan:
+def with_new_folder(plan: Plan, gather: Callable[[Sequence[int]], list[list[int]]]) -> Plan:
     """Return the plan with a numbered folder, if its default folder has results that are not to be replaced.
 
-    The processes of a job choose alike, because none writes before all have checked the folder.
+    Hosts with disks of their own have different earlier runs, so the processes agree on the number by ``gather``.
     """
     folder = run_folder(plan.config)
-    if plan.config.out or plan.config.overwrite or not (folder.is_dir() and any(folder.iterdir())):
+    is_fixed = plan.config.out or plan.config.overwrite
+    last = 0 if is_fixed else _find_last_number(folder)
+    is_taken = not is_fixed and folder.is_dir() and any(folder.iterdir())
+    answers = [answer for answer in gather([int(is_taken), last]) if len(answer) == 2]
+    if is_fixed or not any(has_results for has_results, _ in answers):
         return plan
-    return vary(plan, config=replace(plan.config, out=str(find_free_folder(folder))))
+    return vary(plan, config=replace(plan.config, out=f"{folder}-{1 + max(number for _, number in answers)}"))
+
+
+def _find_last_number(folder: Path) -> int:
+    """Return the largest N for which FOLDER-N exists, or else 1."""
+    suffixes = (path.name.removeprefix(f"{folder.name}-") for path in folder.parent.glob(f"{escape(folder.name)}-*"))
+    return max([1, *(int(suffix) for suffix in suffixes if re.fullmatch(r"\d{1,9}", suffix))])
 
 
 def find_free_folder(folder: Path) -> Path:

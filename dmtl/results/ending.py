@@ -12,6 +12,7 @@ from dmtl.core.errors import ResultsError
 from dmtl.experiment.termination import NOT_CONVERGED, describe_change, describe_unconverged, find_trend, measure_change
 from dmtl.formats.host_files import last_run, members
 from dmtl.formats.numbers import NewerFormatError
+from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
 from dmtl.results._advice import advise_on_loss
 from dmtl.results._defence_table import UNSCREENED
 from dmtl.results._following import describe_following
@@ -67,10 +68,12 @@ class Ending(NamedTuple):
     """whether a rank has rejected all messages of its last round, so that it may have learnt alone"""
     falling: str = ""
     """that the training losses were still falling, where that is no reason for a warning"""
+    absent: str = ""
+    """that these sentences leave out the ranks of other hosts"""
 
     def list_figures(self) -> list[str]:
         """Return the lines with the errors of the run and of what it is compared with."""
-        return [text for text in (self.error, self.unpersonalised, self.alone) if text]
+        return [text for text in (self.error, self.unpersonalised, self.alone, self.absent) if text]
 
     def lines(self) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each with whether it is a warning."""
@@ -92,7 +95,8 @@ def read_ending(
     ``judged``: whether the method lowers the training loss, so that its course may be a reason for a warning.
     """
     config = read_settings(folder)
-    dead = _find_unfinished(folder, ranks)
+    absent = find_absent_ranks(folder)
+    dead = _find_unfinished(folder, ranks).union(absent)
     first, last = (_read_honest(folder, ranks, {*byzantine, *dead}, final) for final in (False, True))
     # A method that has ended by itself says how near it came.
     whole = any(line.get("round") == config.get("rounds") for line in last.values())
@@ -117,6 +121,7 @@ def read_ending(
     following, doubt = describe_following(line.get for line in last.values())
     return ending._replace(
         error=error,
+        absent=_describe_absent(absent) if error or judged else "",
         sites=tuple(filter(None, [*sites, doubt])),
         alone=alone,
         following=following,
@@ -124,6 +129,10 @@ def read_ending(
         unpersonalised=_describe_unpersonalised(last),
         may_be_isolated=any(map(_has_rejected_all, last.values())),
     )
+
+
+def _describe_absent(ranks: list[int]) -> str:
+    return f"{describe_absent_ranks(ranks)}, which these lines leave out; for all ranks, {COPY_ADVICE}" if ranks else ""
 
 
 def _has_rejected_all(evaluation: Mapping[str, Any]) -> bool:
@@ -257,7 +266,9 @@ def _read_honest(
     try:
         for path, rank in list_events(folder).items():
             for whose, line in _read_evaluations(path, rank, ranks, final, until).items():
-                if final or line.get("round") == 0:
+                # A rank that has resumed on another host has evaluations in several files.
+                is_latest = (line.get("time") or 0) >= (evaluations.get(whose, {}).get("time") or 0)
+                if is_latest and (final or line.get("round") == 0):
                     evaluations[whose] = line
     except (OSError, ResultsError):
         return {}

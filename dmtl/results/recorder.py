@@ -118,7 +118,8 @@ def begin_all(files: HostFiles, plan: Plan, nodes: Sequence[Node], number: int, 
 def _begin(recorders: Sequence[Recorder], resumed: int | None) -> None:
     files = recorders[0].files
     plan = recorders[0]._plan
-    again = {} if resumed is None else {"resumed": resumed, "seconds": 0.0}  # See ``files.read_events``.
+    # ``files.read_events`` adds up the seconds, and ``find_absent_ranks`` compares the numbers of the starts.
+    again = {} if resumed is None else {"resumed": resumed, "seconds": 0.0, "start_number": recorders[0]._number}
     common = again | _describe_run(plan) | {"defence": name_defence(plan)}
     notes = describe_defence(plan)
     alone = {} if resumed else score_alone(plan, [recorder._node for recorder in recorders])

@@ -101,7 +101,7 @@ class Fitter:
         self._stages.begin(f"reading {self._settings['data']['path']}")
         plan = self._plan(self._plan_fit, is_first=True)
         self._stages.begin(f"fitting {plan.topology.size:,} tasks")
-        plan = with_new_folder(plan) if writes else plan
+        plan = with_new_folder(plan, self.backend.gather) if writes else plan
         files = RunFiles(plan, is_fit=True) if writes else None
         outcome = run(plan, self.backend, files)
         if outcome.stopped:

@@ -19,6 +19,7 @@ from dmtl._inputs.files import read_regular
 from dmtl.experiment.saved_models import Model
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FIRST_FORMAT_WITH_LIMITED_WEIGHTS, FORMAT
+from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
 from dmtl.results._model.class_scores import ClassScores, pool_calibration
 from dmtl.results._model.summary import FitSummary, Score, TaskSummary
 from dmtl.results.folder import replacing, writing
@@ -117,6 +118,12 @@ def read_fit_record(folder: Path, models: Mapping[str, Model], labels: Sequence[
         from dmtl.results._sites import site_warnings  # It loads the planner, which a prediction does not need.
 
         notes += [sentence[0].upper() + sentence[1:] for sentence in site_warnings(folder)]
+    is_part = any(model.facts.ranks > max(len(models), len(tasks)) for model in models.values())
+    if is_part and (absent := find_absent_ranks(folder)):
+        notes.append(
+            f"{describe_absent_ranks(absent).capitalize()}, so their own models and errors are left out. To include "
+            f"them, {COPY_ADVICE}."
+        )
     ordered = {name: tasks[name] for name in labels or models if name in tasks}
     return FitRecord(format_number, folds, tuple(dict.fromkeys(notes)), ordered)
 

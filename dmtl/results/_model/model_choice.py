@@ -12,6 +12,7 @@ from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.experiment.families import family_of
 from dmtl.experiment.saved_models import Model
+from dmtl.results._absent_ranks import COPY_ADVICE
 
 __all__ = ["ModelChoice", "list_names", "trains_one_model"]
 
@@ -70,6 +71,8 @@ class ModelChoice:
             )
         if self._typical:
             return self._typical.model
+        if self._lacks_names:
+            raise ConfigError(f"{unknown('task', task, models)} {self._describe_part()}")
         raise ConfigError(f"{unknown('task', task, models)} The models of 'dmtl fit' also predict for new tasks.")
 
     @cached_property
@@ -87,9 +90,22 @@ class ModelChoice:
         if not new or self._facts.ranks == 1:
             return []
         fallback = self._population or (None if self._common else self._typical)
+        if self._lacks_names and (fallback or not self._facts.one_model):
+            origin = fallback.origin if fallback else "the mean of the models here"
+            return [
+                f"tasks without a model here are predicted by {origin}: {list_names(new, 5)}. {self._describe_part()}"
+            ]
         if not fallback:
             return []
         return [f"tasks that were not in the run are predicted by {fallback.origin}: {list_names(new, 5)}"]
+
+    @property
+    def _lacks_names(self) -> bool:
+        """Whether a task of another host cannot be told from a new one."""
+        return max(len(self.models), len(self._tasks_of_run)) < self._facts.ranks
+
+    def _describe_part(self) -> str:
+        return f"Only {len(self.models):,} of the run's {self._facts.ranks:,} models are here. For all, {COPY_ADVICE}."
 
     @cached_property
     def _tasks_of_run(self) -> frozenset[str]:

@@ -18,6 +18,7 @@ from dmtl.algorithms.wrappers._search_record import Search
 from dmtl.core.errors import ResultsError
 from dmtl.core.types import Vec
 from dmtl.formats.host_files import Place, members
+from dmtl.results._absent_ranks import COPY_ADVICE, find_absent_ranks
 from dmtl.results._model.class_scores import ClassScores
 from dmtl.results._resumed_loops import append_continuations
 from dmtl.results._sites import has_died
@@ -165,6 +166,11 @@ def read_run(path: str | Path) -> Run:
     if not config:
         warnings.append(f"{folder}: config.toml is missing or incomplete, so the settings of the run are unknown.")
     size = run_size(config, files)
+    if outdated := [rank for rank in find_absent_ranks(folder, files) if rank in files]:
+        warnings.append(
+            f"{folder}: the results of {_name_ranks(outdated)} are from before the run last resumed. If the hosts "
+            f"share no disk, {COPY_ADVICE}."
+        )
     states = members(folder)
     readings = (
         _read_rank(states.get(f"rank-{rank:04d}.npz"), size, rank, log, warnings) for rank, log in files.items()
@@ -188,7 +194,12 @@ def _warn_of_incomplete(
     failed = [rank for rank in ranks if rank.failed]
     running = [rank.rank for rank in ranks if not (rank.failed or rank.ended)]
     without_model = [rank.rank for rank in ranks if rank.ended and rank.model is None]
-    warnings = [f"{folder}: no file of {_name_ranks(missing)}; the results are without them."] if missing else []
+    warnings = []
+    if missing:
+        warnings.append(
+            f"{folder}: no file of {_name_ranks(missing)}; the results are without them. If the hosts share no disk, "
+            f"{COPY_ADVICE}."
+        )
     if failed:
         first = failed[0]
         names = _name_ranks([rank.rank for rank in failed])
