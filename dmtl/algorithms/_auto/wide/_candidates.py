@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
-from scipy.cluster.hierarchy import linkage
 from scipy.special import expit
 
 from dmtl._mixed.screen import TINY
@@ -173,6 +172,8 @@ def _find_axes(models: Mat) -> Mat:
 
 def _find_groups(units: Mat) -> Mat:
     """Return the members (groups, k) of all ``units`` (k, p), of each cluster of them, and of what a cluster leaves."""
+    from scipy.cluster.hierarchy import linkage  # Learning alone need not load it.
+
     count = len(units)
     if count == 1:
         return np.ones((1, 1))

@@ -26,6 +26,8 @@ MEAN_SCALE_VAR = 0.05
 """prior variance of a task's own factor of the common mean"""
 NOISE_ROWS = 4
 """number of rows that the typical noise variance counts for, so that a task of a single row has a variance too"""
+_MANY_FEATURES = 200
+"""With more features, one large product is so much faster than one for each vector that it is worth a copy."""
 
 _WEIGHT_GRID = GRID_STEP * np.arange(-2.0, 3.0)
 _INTERCEPT_GRID, _DIRECTION_GRID = (GRID_STEP * axis.ravel() for axis in np.mgrid[-1.0:2.0, -1.0:2.0])
@@ -93,7 +95,10 @@ def _rotate(vectors: Mat, features: Mat, scores: Mat) -> Mat:
     c = len(scores)
     if c == 1:
         return (vectors.reshape(-1, q) @ features).reshape(vectors.shape)
-    return (features.T @ (vectors.reshape(-1, c) @ scores).reshape(-1, q, c)).reshape(vectors.shape)
+    by_score = vectors.reshape(-1, q, c).mT
+    if q > _MANY_FEATURES:
+        by_score = by_score.reshape(-1, q)
+    return ((by_score @ features).reshape(-1, c, q).mT @ scores).reshape(vectors.shape)
 
 
 class Posterior(NamedTuple):

@@ -171,15 +171,3 @@ class Personalised(Wrapped[State]):
             metrics |= {f"method_{name}": value for name, value in metrics.items() if name.startswith("test_")}
             metrics |= {name: value for name, value in task.evaluate(state.x).items() if name.startswith("test_")}
         return metrics
-
-    def judging_tasks(self, state: State, task: Task, view: View) -> Any:
-        """Return those of the method."""
-        return self.inner.judging_tasks(state.inner, task, view)
-
-    def done(self, state: State) -> bool:
-        """Return whether the method has terminated."""
-        return self.inner.done(state.inner)
-
-    def ending(self, state: State) -> str:
-        """Return how near the method is to termination."""
-        return self.inner.ending(state.inner)
