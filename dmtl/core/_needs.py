@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 
-__all__ = ["Needs", "Recovery", "Sharing"]
+__all__ = ["Needs", "Payload", "Recovery", "Sharing"]
 
 
 class Needs(enum.Flag):
@@ -51,6 +51,17 @@ class Needs(enum.Flag):
     """The task weights rows by their losses: it is ``Reweighting``."""
     LIKELIHOOD = enum.auto()
     """The task is the likelihood of a linear model: it is a ``Likelihood``."""
+
+
+class Payload(enum.Enum):
+    """What the vectors of a message are. Only models may be tied to an anchor, or become centres of the last step."""
+
+    MODELS = enum.auto()
+    """A message stands for a model, and the screen gets nothing else."""
+    MODEL_FIRST = enum.auto()
+    """The first vector is a model, but the screen also gets others, such as tracked gradients."""
+    OTHER = enum.auto()
+    """Gradients, factors, dual variables or parts of a sum."""
 
 
 class Recovery(enum.Enum):

@@ -19,7 +19,7 @@ from dmtl.core._inference import Caution, Inference
 from dmtl.core._joint import GatherHashes, JointRounds
 from dmtl.core._method import Method
 from dmtl.core._mix import Mix
-from dmtl.core._needs import Needs, Recovery
+from dmtl.core._needs import Needs, Payload, Recovery
 from dmtl.core.arrays import Block, Mat, Vec
 from dmtl.core.messages import Inbox, View
 from dmtl.core.task import Task
@@ -331,15 +331,18 @@ class Algorithm(Method, Generic[S]):
         """
         return state.x[None], np.ones(1)
 
+    @default
+    def _payload(self) -> Payload:
+        """What its messages are. A method that uses the spectrum of the graph sends parts of exact sums."""
+        return Payload.OTHER if Needs.STATIC in self.needs else Payload.MODELS
+
     def _read_models(self, state: S, messages: Block, view: View) -> Mat | None:
         """Return the neighbours' models (k_in, d) for which this round's messages stand, or None if they are none.
 
-        By default the first vector is a model, perhaps with up to three more numbers, unless it is a part of a sum.
+        It is not asked of a method whose payload is ``OTHER``. By default the first vector begins with the model.
         """
         length = len(state.x)
-        vectors = messages[:, 0]
-        is_model = Needs.STATIC not in self.needs and 0 <= vectors.shape[1] - length <= 3
-        return vectors[:, :length] if is_model else None
+        return messages[:, 0, :length] if messages.shape[2] >= length else None
 
     def _encode_models(self, models: Mat, view: View) -> Mat:
         """Return the vectors (k_out, d) that the targets read as these ``models`` (k_out, d). Attacks use it."""

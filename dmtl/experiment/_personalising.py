@@ -6,12 +6,14 @@ from collections.abc import Mapping
 from typing import Any
 
 from dmtl.core._decision import Notice
+from dmtl.core._needs import Payload
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Method, Needs
 from dmtl.experiment._decisions import Settings
 from dmtl.experiment._defence.auto_screen import is_auto
 from dmtl.experiment._defence.budget import bind_screened
+from dmtl.experiment._defence.payload import find_payload
 from dmtl.experiment._situation import Situation
 from dmtl.experiment.config import Config
 from dmtl.experiment.registry import BUILTIN
@@ -37,7 +39,8 @@ def decide_personalising(settings: Settings, method: Method, situation: Situatio
     if config.personalise:
         if obstacle := _find_obstacle(config, method, situation):
             raise CompatibilityError(f"--personalise {obstacle}. Leave it out.")
-        return settings
+        caveat = _describe_small_move(config, method, situation)
+        return settings.decide("personalise", True, caveat, Notice.NOTE) if caveat else settings
     # Off is stored as None, so that such a run has the digest that it had before there was this setting.
     if config.personalise is False or not is_auto(config):
         return settings.spell_out(personalise=None)
@@ -50,7 +53,20 @@ def decide_personalising(settings: Settings, method: Method, situation: Situatio
         proposal = proposal.decide("stop", "", reason)
     if obstacle := _find_obstacle(proposal.config, method, situation):
         return settings.decide("personalise", None, f"personalising {obstacle}.")
+    if caveat := _describe_small_move(config, method, situation):
+        return proposal.decide("personalise", True, caveat, Notice.NOTE)
     return proposal.decide("personalise", True, _NOTE, Notice.LOG)
+
+
+def _describe_small_move(config: Config, method: Method, situation: Situation) -> str:
+    """Return a note if the last step will have no models of neighbours, unless it is the method's only defence."""
+    bound = method if situation.info.topology.directed else method._bind_to_graph(situation.info)
+    if bound.exposure() or find_payload(bound, situation.info.topology) is not Payload.OTHER:
+        return ""
+    return (
+        f"the messages of {config.algorithm['name']!r} are not known to be models, so personalising may keep only a "
+        "part of its gain; --no-personalise turns that off."
+    )
 
 
 def _find_obstacle(config: Config, method: Method, situation: Situation) -> str:

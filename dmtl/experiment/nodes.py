@@ -15,13 +15,14 @@ from dmtl.algorithms.wrappers.until import FIRST, SETTLED, Until
 from dmtl.attacks.omniscient import Knowledge, informed, parts
 from dmtl.core._batched.values import RankSet
 from dmtl.core._classifier import Classifier
-from dmtl.core._needs import Sharing
+from dmtl.core._needs import Payload, Sharing
 from dmtl.core.channel import Channel
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen, View
 from dmtl.experiment._defence.bounds import starts_alone
+from dmtl.experiment._defence.payload import find_payload
 from dmtl.experiment.checks import on_rank
 from dmtl.experiment.config import Config
 from dmtl.experiment.termination import TRIAL_ROUNDS, certifies, parse_stop
@@ -137,7 +138,12 @@ class NodeFactory:
             has_twin=bool(self.byzantine and self.config.twin),
             # No figure of a run rests on a Byzantine rank's final model, and for a wide task the step takes seconds.
             skips_last_step=rank in self.byzantine and task.dim > AUTO_PARAMETERS,
+            reads_models=self._payload is not Payload.OTHER,
         )
+
+    @cached_property
+    def _payload(self) -> Payload:
+        return find_payload(self.algorithm, self.info.topology)
 
     def _add_stopping(self, method: Algorithm[Any], shape: tuple[int, int], stochastic: bool) -> Until:
         """Wrap the method in its stopping criterion."""

@@ -18,6 +18,7 @@ __all__ = ["choose_rules"]
 class _Format9(DefenceRules):
     yielding_options: tuple[str, ...] = ("tune",)
     protects_all_methods = False
+    checks_payload = False
     honours_held_out = False
 
 

@@ -14,6 +14,8 @@ __all__ = ["Threat", "judge_attack"]
 
 _NEARLY = 0.01
 """The largest relative change of any honest model or error with which an attack counts as stopped."""
+_WITHDRAWN = ("in benchmarks the honest ranks' mean test error", "personalising moves predictions by")
+"""The beginnings of the guarantees that release 0.9.0 has stored with its runs, and that do not hold."""
 _UNMEASURED = "that needs the same run with silent attackers, which must be synchronous and lose no rank"
 
 
@@ -88,6 +90,8 @@ def _describe_guarantee(threat: Threat, defender: str) -> str:
         return "this earlier run does not record a guarantee"
     if threat.weakness:
         return f"its influence was not bounded: {threat.weakness}"
+    if threat.guarantee.startswith(_WITHDRAWN):
+        return "the guarantee that an earlier release stated for this run can be exceeded on new rows"
     if threat.guarantee:
         return f"guarantee: {threat.guarantee}"
     return f"an earlier release found that {defender} limits its influence in single rounds"

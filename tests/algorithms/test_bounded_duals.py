@@ -86,6 +86,7 @@ def test_models_rest_within_force_over_curvature_of_the_local_baseline(method, a
         assert moved[rank] > reach / 4 or attack.startswith("constant")  # whose forces may cancel
 
 
+@pytest.mark.quick
 @every
 def test_trust_scales_the_cap(method):
     halved = replace(method, **{method.limit: CAP / 2})

@@ -92,6 +92,15 @@ def test_observers_change_no_model_of_a_finished_run_with_the_default_defence(na
     np.testing.assert_array_equal(stack_models(outcome), stack_models(run(settings | {"eval_every": 1000})))
 
 
+@pytest.mark.parametrize("name", ["laplacian", "pdmm", "fedem", "dmtc", "gradient-tracking", "pmtl", "trace-norm"])
+def test_observers_and_an_idle_stopping_rule_change_no_model_under_screen_auto(name, tmp_path):
+    settings = {"algorithm": name, "screen": "auto", **FAULTS["attack"]}
+    expected = stack_models(run(settings))
+    observers = {"eval_every": 1, "checkpoint_every": 3, "baseline": True, "out": str(tmp_path / "run")}
+    np.testing.assert_array_equal(stack_models(run(settings | observers, writes=True)), expected)
+    np.testing.assert_array_equal(stack_models(run(settings | {"stop": "stalled=500"})), expected)
+
+
 def check_pauses(settings, monkeypatch):
     """Compare a run that often tests a goal in vain with one of as many rounds as its method has had."""
     for module in (nodes, until):

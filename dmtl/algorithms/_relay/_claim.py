@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from dmtl.core._claim import Claim
+from dmtl.core._claim import Claim, Evidence
 
 __all__ = ["CHECKED_PRIOR"]
 
 CHECKED_PRIOR = Claim(
-    "in benchmarks the honest ranks' mean test error is at most 1.3 times that of learning alone",
+    "a rank rejects what its own rows refute, but its error can exceed that of learning alone",
     "assumes that at most a quarter of the ranks is Byzantine, and that the others are connected",
-    is_proved=False,
+    Evidence.MEASURED,
     needs_majority=True,
 )
-"""``benchmarks/robustness/guarantees.md`` lists the measurements, of which this is the worst."""
+"""``benchmarks/robustness/guarantees.md`` has measurements. The claim names no factor, as new data can exceed any."""

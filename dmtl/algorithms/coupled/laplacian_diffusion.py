@@ -10,6 +10,7 @@ from typing import ClassVar, NamedTuple
 import numpy as np
 
 from dmtl.algorithms.coupled._couplings import largest, use_couplings
+from dmtl.core._needs import Payload
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
@@ -89,6 +90,11 @@ class LaplacianDiffusion(Algorithm[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` and adapt once."""
         return self._adapt(x0, task, view, 0)
+
+    @property
+    def _payload(self) -> Payload:
+        """The higher terms of a polynomial are differences of models."""
+        return Payload.OTHER if self.alternates else Payload.MODELS
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send L^hop psi."""

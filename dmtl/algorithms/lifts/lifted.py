@@ -15,6 +15,7 @@ from dmtl.algorithms.lifts.lift import Lift, Pair
 from dmtl.algorithms.lifts.vector import Common
 from dmtl.algorithms.penalties.penalty import columns
 from dmtl.core._component import Component
+from dmtl.core._needs import Payload
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
@@ -100,9 +101,14 @@ class Lifted(Algorithm[State]):
         """Send the average of the engine's matrix; in the first rounds the largest Lipschitz constant."""
         return (self.engine.message(state.inner).mean(axis=0) if self._ready(state) else state.smoothness.x,)
 
+    @property
+    def _payload(self) -> Payload:
+        """The shared variables are a model only if all tasks have a common one."""
+        return Payload.MODELS if isinstance(self.lift, Common) else Payload.OTHER
+
     def _read_models(self, state: State, messages: Block, view: View) -> Mat | None:
-        """Return the shared variables if they are the common model."""
-        return messages[:, 0] if isinstance(self.lift, Common) and self._ready(state) else None
+        """Return the common model, once the messages no longer hold Lipschitz constants."""
+        return messages[:, 0] if self._ready(state) else None
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take one step of the engine, once the largest Lipschitz constant is known."""

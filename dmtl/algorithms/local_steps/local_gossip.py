@@ -9,6 +9,7 @@ import numpy as np
 
 from dmtl.algorithms.local_steps.outer import LEAST, Inner, InnerOuter, Outer, Steps, towards
 from dmtl.algorithms.local_steps.steps import EPSILON, check_training
+from dmtl.core._needs import Payload
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.task import Smooth
@@ -281,6 +282,13 @@ class LocalGossip(InnerOuter):
     @property
     def _amplifies(self) -> bool:
         return self.momentum != 0 or self.correction > 0 or self.outer_step > 1
+
+    @property
+    def _payload(self) -> Payload:
+        """A message holds a part of the model, or the whole of it, perhaps with the mean squares of Adam."""
+        if self.parts > 1:
+            return Payload.OTHER
+        return Payload.MODEL_FIRST if self.share_squares and self.optimizer == "adam" else Payload.MODELS
 
     def for_links(self, plain_links: bool) -> LocalGossip:
         """Return the method with a momentum that is stable on such links, unless one is given."""

@@ -17,6 +17,7 @@ from typing import Any, ClassVar, Generic, Literal, NamedTuple, TypeVar
 import numpy as np
 
 from dmtl.algorithms.local_steps.steps import EPSILON, Moments, adam, descent, steady_adam
+from dmtl.core._needs import Payload
 from dmtl.core.schedules import Schedule, step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Task, Vec, View
 
@@ -159,6 +160,10 @@ class InnerOuter(Algorithm[State]):
     @abstractmethod
     def inner(self, task: Task, view: View) -> Steps:
         """Return the settings of the inner steps on a task."""
+
+    @property
+    def _payload(self) -> Payload:
+        return Payload.MODELS if self.outer().vectors == 1 else Payload.MODEL_FIRST
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (f, d), with the additional numbers of the outer step."""

@@ -14,8 +14,9 @@ from dmtl.algorithms.lifts.lift import Lift
 from dmtl.algorithms.lifts.lifted import NEEDS, Engine, Local
 from dmtl.algorithms.lifts.vector import Common
 from dmtl.algorithms.penalties.penalty import columns
+from dmtl.core._needs import Payload
 from dmtl.core.task import Smooth
-from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
 __all__ = ["CappedADMM", "State"]
 
@@ -84,9 +85,10 @@ class CappedADMM(Algorithm[State]):
         """Send the average of the engine's matrix."""
         return (self.engine.message(state.inner).mean(axis=0),)
 
-    def _read_models(self, state: State, messages: Block, view: View) -> Mat | None:
-        """Return the shared variables if they are the common model."""
-        return messages[:, 0] if isinstance(self.lift, Common) else None
+    @property
+    def _payload(self) -> Payload:
+        """The shared variables are a model only if all tasks have a common one."""
+        return Payload.MODELS if isinstance(self.lift, Common) else Payload.OTHER
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a projected dual step on every edge with a message, then a step of the engine."""

@@ -11,9 +11,10 @@ from dmtl.algorithms.common.ball import into_ball
 from dmtl.algorithms.common.smoothness import largest, local_constant, step
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.wrappers.wrapped import Wrapped
+from dmtl.core._needs import Payload
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, rate, step_size
-from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Recovery, Task, Vec, View
+from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["GradientTracking", "State"]
 
@@ -137,6 +138,10 @@ class GradientTracking(Algorithm[State], GraphMethod):
         g = task.grad(x0, view.batch())
         return self._adapt(x0, g, g, task, view.round)
 
+    @property
+    def _payload(self) -> Payload:
+        return Payload.MODEL_FIRST
+
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the adapted model and the tracker."""
         return state.u, state.y
@@ -192,6 +197,9 @@ class CommonStep(Wrapped[Agreed]):
         """Send the adapted model or the constant, and the tracker."""
         u, y = self.inner.send(state.inner, view)
         return np.full_like(u, state.constant) if self._asks(view.round) else u, y
+
+    def _read_models(self, state: Agreed, messages: Block, view: View) -> Mat | None:
+        return None if self._asks(view.round) else messages[:, 0]
 
     def step(self, state: Agreed, inbox: Inbox, mix: Mix, task: Task, view: View) -> Agreed:
         """Average the trackers, and the models unless the messages hold constants."""

@@ -11,7 +11,8 @@ import numpy as np
 
 from dmtl.algorithms.common.ball import into_ball
 from dmtl.algorithms.online._dual_averaging import DualAveraging, common_vector
-from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View
+from dmtl.core._needs import Payload
+from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
 __all__ = ["Near", "State"]
 
@@ -70,8 +71,10 @@ class Near(Algorithm[State]):
         """Send a_i as of its last update."""
         return (state.sent,)
 
-    def _read_models(self, state: State, messages: Block, view: View) -> None:
-        """Return None, because the messages are dual variables."""
+    @property
+    def _payload(self) -> Payload:
+        """The messages are dual variables."""
+        return Payload.OTHER
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Update the relation, learn from this round's rows, and update the message if it is due."""

@@ -13,6 +13,7 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.online._dual_averaging import DualAveraging
 from dmtl.algorithms.online._relation import Relation
 from dmtl.algorithms.wrappers.streamed import Serving
+from dmtl.core._needs import Payload
 from dmtl.core.types import Inbox, Mix, Task, Vec, View
 
 __all__ = ["WithSums"]
@@ -34,6 +35,11 @@ class WithSums(Serving[Any]):
     period: int = 1
 
     restless: ClassVar[bool] = True
+
+    @property
+    def _payload(self) -> Payload:
+        """The messages are parts of sums."""
+        return Payload.OTHER
 
     @abstractmethod
     def receive(self, state: Any, inbox: Inbox, view: View) -> Any:

@@ -10,9 +10,10 @@ import numpy as np
 
 from dmtl.algorithms.common.ball import into_ball
 from dmtl.algorithms.online._cautious import share
+from dmtl.core._needs import Payload
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, rate
-from dmtl.core.types import Algorithm, Block, Inbox, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
 __all__ = ["DMTC", "State", "check_coupling"]
 
@@ -85,8 +86,10 @@ class DMTC(Algorithm[State]):
         """Send the last gradient, or 0 if it was sent before."""
         return (state.g if state.due == view.round else np.zeros_like(state.g),)
 
-    def _read_models(self, state: State, messages: Block, view: View) -> None:
-        """Return None, because the messages are gradients."""
+    @property
+    def _payload(self) -> Payload:
+        """The messages are gradients."""
+        return Payload.OTHER
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the local step and the steps along the neighbours' gradients."""

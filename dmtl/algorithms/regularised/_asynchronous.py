@@ -22,6 +22,7 @@ import numpy as np
 from dmtl.algorithms.penalties.intercepts import free, penalised
 from dmtl.algorithms.penalties.penalty import Penalty
 from dmtl.algorithms.regularised._pulled import has_hessian, is_solvable, minimise_pulled_loss
+from dmtl.core._needs import Payload
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
@@ -76,6 +77,11 @@ class Asynchronous(Algorithm[State]):
         z, y = solve_locally(task, x0, x0, np.zeros_like(x0), max(_FIRST_RHO * smoothness, _TINY))
         table[view.rank] = np.concatenate(([view.round + 1, smoothness], z, y))
         return State(x0, table)
+
+    @property
+    def _payload(self) -> Payload:
+        """A message is a table with a record of each rank."""
+        return Payload.OTHER
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the table."""

@@ -9,10 +9,11 @@ import numpy as np
 
 from dmtl.algorithms.common.power import common_basis
 from dmtl.algorithms.common.refit import refit
+from dmtl.core._needs import Payload
 from dmtl.core.schedules import Schedule, rate
 from dmtl.core.strengths import Strength, amount
 from dmtl.core.task import Smooth
-from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
 __all__ = ["Factorised", "State"]
 
@@ -82,8 +83,10 @@ class Factorised(Algorithm[State]):
         """Send the adapted factor and the tracker, column by column."""
         return (*state.ahead.T, *state.y.T)
 
-    def _read_models(self, state: State, messages: Block, view: View) -> None:
-        """Return None, because the messages are factors."""
+    @property
+    def _payload(self) -> Payload:
+        """The messages are factors."""
+        return Payload.OTHER
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average both, then add the change of the local gradient to the tracker."""

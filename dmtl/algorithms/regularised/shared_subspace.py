@@ -9,10 +9,11 @@ import numpy as np
 
 from dmtl.algorithms.common.power import check_count, common_basis
 from dmtl.algorithms.common.refit import refit
+from dmtl.core._needs import Payload
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, rate
 from dmtl.core.task import Smooth
-from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
 __all__ = ["SharedSubspace", "State"]
 
@@ -107,8 +108,10 @@ class SharedSubspace(Algorithm[State]):
         """Send the tracker or the adapted subspace, column by column."""
         return tuple(state.ahead.T)
 
-    def _read_models(self, state: State, messages: Block, view: View) -> None:
-        """Return None, because the messages are bases."""
+    @property
+    def _payload(self) -> Payload:
+        """The messages are bases."""
+        return Payload.OTHER
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average, then adapt for the next round."""

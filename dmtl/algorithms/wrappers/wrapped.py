@@ -8,6 +8,7 @@ from typing import Any, Protocol, TypeVar, cast
 
 from dmtl.core._inference import Caution, Inference
 from dmtl.core._joint import GatherHashes
+from dmtl.core._needs import Payload
 from dmtl.core.types import Algorithm, Block, Mat, ModelState, Needs, Recovery, Task, Vec, View
 
 __all__ = ["Wrapped"]
@@ -89,6 +90,10 @@ class Wrapped(Algorithm[O]):
     def renormalises(self) -> bool:
         """Whether the other method spreads the weight of a silent neighbour over all others."""
         return self.inner.renormalises
+
+    @property
+    def _payload(self) -> Payload:
+        return self.inner._payload
 
     def exposure(self) -> str:
         """Describe the harm that a Byzantine rank can do to the other method."""

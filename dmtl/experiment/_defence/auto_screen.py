@@ -17,10 +17,12 @@ from typing import Any
 import numpy as np
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
+from dmtl.core._needs import Payload
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Algorithm, Method, Needs, Screen, Vec
-from dmtl.experiment._defence.budget import find_screened_needs, with_budget
+from dmtl.experiment._defence.budget import bind_screened, find_screened_needs, with_budget
+from dmtl.experiment._defence.payload import find_payload, sends_unknown_vectors
 from dmtl.experiment._defence.screen_checks import check_changing, check_screen, describe_shortfalls, object_to_data
 from dmtl.experiment._rank_tasks import RankTasks
 from dmtl.experiment.config import Config
@@ -69,6 +71,8 @@ class DefenceRules:
     """The settings that give way to a defence which excludes them."""
     protects_all_methods = True
     """Whether ``auto`` gives the last step to every method that has no other defence."""
+    checks_payload = True
+    """Whether ``auto`` avoids screens with an anchor where the messages are not models."""
     honours_held_out = True
     """Whether a stated ``held_out=0`` rules out the choices that need held-out rows."""
 
@@ -92,7 +96,14 @@ class DefenceRules:
         defends_itself = method.self_contained or method._preferred_screen == "average"
         if defends_itself or not asks_screen(method, self.describe_graph(network)):
             return [{"name": "average"}]
-        if screen := self.choose_outright(config):
+        screen = self.choose_outright(config)
+        if self.checks_payload:  # An anchor would add the first gradient to every later one.
+            bound = bind_screened(method, self.describe_graph(network))
+            if config.personalise and find_payload(bound, network.topology) is not Payload.MODELS:
+                return [{"name": "median"}]
+            if not screen and sends_unknown_vectors(bound, network.topology):
+                return [{"name": "median"}]
+        if screen:
             return [screen]
         candidates: list[Spec] = [
             {"name": name, "b": self.choose_budget(network)} if name in _BUDGETED else {"name": name}

@@ -7,10 +7,10 @@ the attack widens, so the error can grow exponentially although the bound holds 
 better unless it is tiny, because a steady pull outweighs short steps. A run therefore has a guarantee only in one of
 these cases, and each is a ``Claim`` with its width, its assumptions and its evidence.
 
-* The run personalises: its last step limits the move from the model of learning alone.
+* The run personalises: its last step limits an estimate of the move from the model of learning alone.
 * The method limits the force of each neighbour, and the resulting ball is not vacuous; see ``widths``.
 * The method reads the messages itself, and declares a bound in ``_declare_bound``.
-* The screen is *anchored*: its result stays in a ball around a model that no message can move.
+* The screen is 'gate-cap-anchor': its result stays in a ball around a model that no message can move.
 * The screen keeps each parameter in the *range* of the honest values, and the local steps do not let that range grow.
 
 In the last case an attack can steer every rank to a corner of the range. The ranks' gradient steps turn that corner in
@@ -31,12 +31,13 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl._inputs.kinds import Kind, mark
-from dmtl.core._claim import UNHEARD, Claim, ForceLimit
+from dmtl.core._claim import UNHEARD, Claim, Evidence, ForceLimit
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Needs, Vec
 from dmtl.experiment._checked_run import Plan, tasks_of
 from dmtl.experiment._defence.bounds import ends_personalised, exposed, starts_alone
 from dmtl.experiment._defence.draws import find_capacity_in_draws
+from dmtl.experiment._defence.payload import sends_unknown_vectors
 from dmtl.experiment._defence.safeguard import bind_method, screens_itself
 from dmtl.experiment._defence.screen_checks import BEYOND
 from dmtl.experiment._defence.widths import Ball, measure_balls
@@ -51,13 +52,13 @@ CONDITION = 200.0
 """The largest condition number of a loss whose rows count as determining the model."""
 
 PERSONALISED = Claim(
-    "personalising moves predictions by at most 1.42 times the error of learning alone",
-    "any number of ranks may attack; move and error are estimated on the training rows, and can be larger on new ones",
-    is_proved=True,
+    "personalising limits the estimated change of predictions to 1.42 times the estimated error of learning alone",
+    "any number of ranks may attack; on new rows the change can be larger",
+    Evidence.ENFORCED,
 )
 """The root of the largest stake of ``last_step``. The error is that of the scores, with their noise."""
 PERSONALISED_BY_GROUPS = PERSONALISED._replace(
-    width="personalising moves predictions by less than 1.0 times the error of learning alone"
+    width="personalising limits the estimated change of predictions to the estimated error of learning alone"
 )
 """The same for ``nearest_step``."""
 _ANY_ATTACKERS = "any number of ranks may attack"
@@ -104,6 +105,9 @@ def assess_guarantee(plan: Plan) -> Guarantee:
             )
     if not attackers:
         return Guarantee(UNHEARD.describe())
+    if sends_unknown_vectors(method, topology):
+        weakness = f"the messages of {name!r} are not all models, so what passes the screen can add up"
+        return Guarantee(weakness=weakness, holds_per_round=True)
     by_screen = _assess_anchor(plan, attackers) if plan.screen.anchored else _assess_range(plan, attackers)
     return by_screen._replace(holds_per_round=True)
 
@@ -145,7 +149,7 @@ def _assess_force(plan: Plan, limit: ForceLimit, attackers: Mapping[int, int]) -
     widest = balls[0]
     if widest.share < 1:
         width = f"an attacked model ends within {ceil(100 * widest.share)} % of its length of the locally trained one"
-        return Guarantee(Claim(width, f"{_ANY_ATTACKERS}; assumes that the run converges", True).describe())
+        return Guarantee(Claim(width, f"{_ANY_ATTACKERS}; assumes that the run converges", Evidence.PROVED).describe())
     remedy = "Use"
     if widest.share < inf:
         largest = getattr(plan.method, limit.setting) / widest.share
@@ -177,13 +181,13 @@ def _assess_anchor(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
             "the screen stays near the locally trained model: within 3 times the distance between two models trained "
             "on halves of the rank's rows"
         )
-        return Guarantee(Claim(width, _ANY_ATTACKERS, True).describe())
+        return Guarantee(Claim(width, _ANY_ATTACKERS, Evidence.PROVED).describe())
     balls = measure_balls(tasks_of(plan), attackers, lambda rank, task: radius, lambda task: task.strong_convexity)
     # Without a strongly convex loss the length of the local model is not known before the run.
     if vacuous := next((ball for ball in balls if 1 <= ball.share < inf), None):
         return Guarantee(weakness=_describe_vacuous(vacuous))
     width = f"the screen stays within the distance {radius:g} of the locally trained model"
-    return Guarantee(Claim(width, _ANY_ATTACKERS, True).describe())
+    return Guarantee(Claim(width, _ANY_ATTACKERS, Evidence.PROVED).describe())
 
 
 def _assess_range(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
@@ -212,10 +216,10 @@ def _assess_range(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
     width = "the screen keeps each parameter in the range of the honest values"
     budget = f"assumes that at most {limit} of a rank's neighbours can attack{', by its degree' * (least < most)}"
     if all(has_bounded_gradient for has_bounded_gradient, _ in resistance):
-        claim = Claim(f"{width}, which only the honest ranks' own bounded steps widen", budget, is_proved=True)
+        claim = Claim(f"{width}, which only the honest ranks' own bounded steps widen", budget, Evidence.PROVED)
     else:
         conditions = f"{budget}, and that its loss has a condition number of at most {CONDITION:g}"
-        claim = Claim(f"{width}, which does not keep growing", conditions, is_proved=False)
+        claim = Claim(f"{width}, which does not keep growing", conditions, Evidence.MEASURED)
     return Guarantee(claim.describe())
 
 

@@ -13,10 +13,12 @@ import numpy as np
 
 from dmtl.algorithms.consensus.roots import averaging_roots
 from dmtl.algorithms.penalties.penalty import Penalty
+from dmtl.core._needs import Payload
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Needs
 from dmtl.experiment._checked_run import tasks_of
+from dmtl.experiment._defence.payload import find_payload, sends_unknown_vectors
 from dmtl.experiment.config import true_format
 from dmtl.experiment.plan import Plan
 from dmtl.formats.table import (
@@ -129,9 +131,20 @@ def describe_stopped_wrapper(plan: Plan) -> str:
         "a screen that uses rows judges each component on its own rows": is_screened and method.divides_rows,
         "the weight of a missing message is spread over all others": method.renormalises,
         "a screen's random draws and schedules skip the tests of convergence": is_screened and config.stop,
+        "the last step ignores messages that are not models": config.personalise and _had_misread_messages(plan),
     }
     clauses = ", and ".join(change for change, applies in changes.items() if applies)
     return clauses and f"an earlier release began this run. From here on {clauses}, so the models may differ."
+
+
+def _had_misread_messages(plan: Plan) -> bool:
+    """Return whether the last step of format 9 could take other vectors for models, because they were as long."""
+    method = plan.algorithm
+    name = plan.config.algorithm["name"]
+    if find_payload(method, plan.topology) is not Payload.OTHER:
+        return bool(name == "gradient-tracking")  # Some of its rounds carry Lipschitz constants.
+    has_gossiped_sums = name == "drom" and Needs.DOUBLY_STOCHASTIC in method.needs
+    return has_gossiped_sums or name == "laplacian-diffusion" or sends_unknown_vectors(method, plan.topology)
 
 
 def frees_intercepts(plan: Plan, node: Node) -> bool:

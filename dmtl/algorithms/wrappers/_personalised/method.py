@@ -73,6 +73,8 @@ class Personalised(Wrapped[State]):
     """Whether a silent twin may take the last step on the same rows again."""
     skips_last_step: bool = False
     """Whether the rank ends with the method's model."""
+    reads_models: bool = True
+    """Whether the messages stand for models. Otherwise the last step has only the method's own model."""
 
     def __repr__(self) -> str:
         return repr(self.inner)
@@ -102,7 +104,7 @@ class Personalised(Wrapped[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Note the models that have arrived, take the method's step, and after its last one personalise."""
-        received = self.inner._read_models(state.inner, inbox.messages, view)
+        received = self.inner._read_models(state.inner, inbox.messages, view) if self.reads_models else None
         x, _, models, is_heard, sends_models, is_finished, first_models = state
         if received is not None:
             sends_models = True
