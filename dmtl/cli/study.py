@@ -30,7 +30,7 @@ from dmtl.results.folder import replacing, writing
 from dmtl.runtime.mpi.watchdog import is_first
 from dmtl.runtime.mpi.world import launcher
 from dmtl.study._common_plans import describe_data, has_common_reference
-from dmtl.study._comparison import Outline, keep_varied, outline_config
+from dmtl.study._comparison import Outline, keep_varied, list_replacements, outline_config
 from dmtl.study._figures import draw
 from dmtl.study._former_stars import restore_former_stars
 from dmtl.study._plots.sources import arrange_study
@@ -281,6 +281,8 @@ def _conclude(folder: Path, grid: Grid, results: Sequence[Result], quiet: bool) 
         table = _make_table(folder, grid, results, Layout(()))
     except ConfigError as error:  # Its runs have different metrics, and the report lets the user choose.
         _say(f"there is no common table: {error}", quiet)
+        for sentence in dict.fromkeys(sentence for one in results for sentence in list_replacements(one.taken)):
+            _say(f"warning: {sentence}", quiet)
         return
     if grid.references:
         _write_paper(folder, table, results, quiet)
@@ -516,7 +518,8 @@ def _say_reasons(reasons: Iterable[str], quiet: bool, failure: str = "failed") -
 
 def _warn(runs: Collection[Done], quiet: bool) -> None:
     """Print each kind of warning once, with the number of its runs; the file of the runs has all of them."""
-    for count, example, warning in _group(warning for run in runs for warning in run.warnings):
+    footnotes = {sentence for run in runs for sentence in list_replacements(run.taken)}  # The table has these.
+    for count, example, warning in _group(text for run in runs for text in run.warnings if text not in footnotes):
         _say(f"warning: in {plural(count, 'run')}{example}: {warning}", quiet)
 
 

@@ -7,6 +7,7 @@ same outline of what the user asked for, as far as that varies. A setting is rep
 and the same owner have different values. The report leaves out the runs whose value the user has stated, because their
 label says it. Nothing here knows what a setting means, so one that the planner newly chooses is named without new code.
 Settings of different methods cannot be compared by name, so the outline also has the training that they amount to.
+It also has the planner's decisions that overrule a stated value. These make a label false, so they are always reported.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ __all__ = [
     "Planned",
     "describe_differences",
     "keep_varied",
+    "list_replacements",
     "outline_config",
     "outline_run",
 ]
@@ -50,6 +52,8 @@ _RUN = ""
 """The owner of the settings that belong to no component."""
 _ATTACKERS = "byzantine the Byzantine ranks"
 _TRAINING = "training"
+_REPLACED = "replaced"
+"""The owner of the sentence on each setting whose stated value a decision has overruled."""
 _ABSENT = "none"
 _UNCOMPARED = ("name", "out", "seed", "format", "force", "eval_every", "personalise")
 """These change no model, or pair the runs, or have a mark of their own in each cell."""
@@ -95,6 +99,8 @@ def outline_config(config: Config, **measured: Any) -> dict[str, dict[str, str]]
 def outline_run(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], rounds: int) -> Outline:
     """Return the outline of a run that has ended in these ``states`` after so many ``rounds``."""
     outline = outline_config(plan.config, rounds=rounds)
+    if replaced := {one.setting: one.describe() for one in plan.decisions if one.overruled is not None}:
+        outline[_REPLACED] = replaced
     if states:
         training = summarise_training(plan, nodes, states)._asdict()
         outline[_TRAINING] = {key: _spell(value) for key, value in training.items() if value is not None}
@@ -126,13 +132,20 @@ def keep_varied(outlines: Mapping[str, Outline]) -> dict[str, Outline]:
     }
 
 
+def list_replacements(outline: Outline) -> list[str]:
+    """Return the sentences that say what has taken the place of stated settings in a run."""
+    return [*outline.get(_REPLACED, {}).values()]
+
+
 def describe_differences(runs: Sequence[Planned]) -> list[str]:
-    """Return a sentence for each setting in which the plans of the runs differ without the user having said so."""
-    sentences = []
+    """Return a sentence for each setting in which the runs differ from what the user has said, or from each other."""
+    sentences = [*_describe_replacements(runs)]
     names = dict.fromkeys((owner, key) for run in runs for owner, own in run.taken.items() for key in own)
     for owner, key in names:
+        path = f"{owner.partition(' ')[0]}.{key}" if owner else key
         values = [(run, run.taken[owner].get(key, _ABSENT)) for run in runs if owner in run.taken]
-        if owner == _TRAINING or not _differ([(run.seed, value) for run, value in values]):
+        unexplained = [(run.seed, value) for run, value in values if path not in run.taken.get(_REPLACED, ())]
+        if owner in (_TRAINING, _REPLACED) or not _differ(unexplained):
             continue
         unstated = [(run.labels, value) for run, value in values if run.asked.get(owner, {}).get(key) != value]
         if unstated:
@@ -140,6 +153,17 @@ def describe_differences(runs: Sequence[Planned]) -> list[str]:
             stated = [run.labels for run, value in values if run.asked.get(owner, {}).get(key) == value]
             sentences.append(f"Cells differ in {setting}: {_describe_values(unstated, stated)}.")
     return [*sentences, *_describe_training([run for run in runs if _TRAINING in run.taken])]
+
+
+def _describe_replacements(runs: Sequence[Planned]) -> Iterator[str]:
+    """Yield each decision that overrules a stated setting once, with the cells that it concerns."""
+    for sentence in dict.fromkeys(sentence for run in runs for sentence in list_replacements(run.taken)):
+        concerned = [tuple(run.labels.items()) for run in runs if sentence in list_replacements(run.taken)]
+        spared = [tuple(run.labels.items()) for run in runs if sentence not in list_replacements(run.taken)]
+        texts = dict.fromkeys(spared, "") | dict.fromkeys(concerned, sentence)
+        cells = "all cells" if all(texts.values()) else _name_cells(concerned, texts)
+        seeds = "" if set(concerned).isdisjoint(spared) else ", on some seeds"
+        yield f"For {cells}{seeds}, {sentence}"
 
 
 def _describe_training(runs: Sequence[Planned]) -> Iterator[str]:

@@ -2,7 +2,7 @@
 
 The planner takes the fast solver from a run with a screen, attackers or imperfect links. Beside a cell that keeps it,
 the difference between the solvers would pass for the cost of the screen or the harm of the attack. So if one cell of a
-method loses that solver, all do. A cell whose settings name a solver or a form keeps it.
+method loses that solver, all do. A cell whose settings name a solver or a form keeps it if it can.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from dmtl.algorithms.common.solvers import allows_fast_solver, is_accelerated
-from dmtl.algorithms.regularised.forms import Formed
+from dmtl.algorithms.common.solvers import allows_fast_solver
+from dmtl.core._decision import METHOD
 from dmtl.core.errors import CompatibilityError
 from dmtl.experiment.config import load
 from dmtl.experiment.families import is_variant
@@ -75,12 +75,11 @@ def _find_slowest(cells: list[Settings]) -> dict[str, str]:
         if circumstances in seen or not (run := _try_plan(raw)):
             continue
         seen.add(circumstances)
-        if not (is_accelerated(run.method) or is_variant(run.config.algorithm)):
-            shared["solver"] = "gradient"
-            if not (isinstance(run.method, Formed) and "asynchronous" in run.method.forms):
+        decided = {decision.setting.removeprefix(METHOD): decision.value for decision in run.decisions}
+        if decided.get("solver") == "gradient" and not is_variant(run.config.algorithm):
+            shared = {name: decided[name] for name in ("solver", "form") if name in decided}
+            if "form" in shared or "form" not in run.config.algorithm:
                 break
-            if run.method.form == "asynchronous":
-                return shared | {"form": "asynchronous"}
     return shared
 
 

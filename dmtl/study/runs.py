@@ -16,6 +16,7 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
@@ -36,6 +37,7 @@ from dmtl.study._comparison import NO_OUTLINE, Outline, outline_run
 
 if TYPE_CHECKING:
     from dmtl.core.node import Node
+    from dmtl.experiment.config import Config
     from dmtl.experiment.plan import Plan
 
 __all__ = [
@@ -97,11 +99,15 @@ Run = Callable[[str, Mapping[str, Any]], Done]
 
 def key_of(raw: Mapping[str, Any]) -> str:
     """Return a digest of all that can change a result: the settings, and the files that they name."""
-    from dmtl.experiment.config import digest, identity, load
+    from dmtl.experiment.config import digest, identity, is_stated, load, true_format
+    from dmtl.legacy._defence_rules import choose_rules
     from dmtl.study._files import hash_files
 
     config = load(raw)
-    return hashlib.sha256(digest(config).encode() + hash_files(identity(config))).hexdigest()
+    text = digest(config)
+    if is_stated(config, "held_out") and not config.held_out and choose_rules(true_format(config)).honours_held_out:
+        text += " no held-out rows"  # The same value, left open, allows the planner to hold rows out.
+    return hashlib.sha256(text.encode() + hash_files(identity(config))).hexdigest()
 
 
 def name_weakness(plan: Plan) -> str:
@@ -171,7 +177,7 @@ def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> D
     Raises TransportError if the job could not start or was killed, which says nothing about the run.
     """
     from dmtl.experiment._defence.cut_warnings import warn_of_cuts
-    from dmtl.experiment.config import load, to_toml
+    from dmtl.experiment.config import load
     from dmtl.experiment.plan import plan_for_runner
     from dmtl.results.files import list_ranks, read_events
     from dmtl.results.report.reader import read_run
@@ -188,7 +194,7 @@ def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> D
     with TemporaryDirectory(prefix="dmtl-") as folder:
         settings = Path(folder, "settings.toml")
         out = Path(folder, "run")
-        settings.write_text(to_toml(config), encoding="utf-8")
+        settings.write_text(_spell_request(config), encoding="utf-8")
         job = command(len(nodes), ["-m", "dmtl", "run", "--config", str(settings), "--trust-code", "--out", str(out)])
         ended = subprocess.run(job, env=environment(), capture_output=True, text=True, errors="replace", check=False)
         events: _Events = defaultdict(dict)
@@ -200,6 +206,16 @@ def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> D
         if events["end"] and ended.returncode != DivergedError.exit_code:
             return _read_results(run, plan, nodes, out, events)
     return run._replace(why=_explain_failure(ended, events))
+
+
+def _spell_request(config: Config) -> str:
+    """Return the stated settings as TOML. A job would take any default in its file for the user's choice."""
+    import tomli_w
+
+    from dmtl.experiment.config import is_stated, to_toml
+
+    settings = tomllib.loads(to_toml(config))
+    return tomli_w.dumps({key: value for key, value in settings.items() if key == "format" or is_stated(config, key)})
 
 
 def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, events: _Events) -> Done:

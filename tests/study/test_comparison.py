@@ -126,7 +126,27 @@ def test_every_form_of_a_table_names_the_differences(command):
 def test_a_named_solver_stays_and_its_loss_is_named(command):
     command(f"{STUDY} --rounds 3 --algorithm laplacian:solver=fast --over screen=average,median")
     legend = json.loads(command("report study --json"))["legend"]
-    assert "solver of laplacian: fast for screen=average; gradient for screen=median" in legend
+    assert "For screen=median, solver=fast is replaced by gradient: " in legend
+    assert "differ in solver" not in legend
+
+
+@pytest.mark.parametrize(
+    ("options", "cells", "replacement"),
+    [
+        (
+            "--screen median --over algorithm=laplacian:solver=fast,laplacian:solver=gradient",
+            "algorithm=laplacian:solver=fast",
+            "solver=fast is replaced by gradient",
+        ),
+        ("--screen gate-cap-anchor --held-out 0 --over test=0.2,0.3", "all cells", "--held-out 0 is replaced by 0.3"),
+    ],
+)
+def test_a_replaced_setting_is_named_once_although_the_cells_agree(command, capsys, options, cells, replacement):
+    command(f"{STUDY} --rounds 3 {options}")
+    assert not cli.main(["report", "study", "--json"], standalone_mode=False)
+    printed = capsys.readouterr()
+    assert f"For {cells}, {replacement}: " in json.loads(printed.out)["legend"]
+    assert replacement not in printed.err
 
 
 def test_personalised_cells_show_the_error_of_the_method(command):

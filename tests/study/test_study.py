@@ -382,6 +382,7 @@ def test_runs_on_mpi_have_the_numbers_of_the_simulator(tmp_path):
     [
         {"algorithm": "upgrad", "stop": "settled=0.001%"},
         {"algorithm": "laplacian", "screen": "auto"},
+        {"algorithm": "laplacian", "screen": "auto", "personalise": False, "data": "synthetic:tasks=3,rows=200"},
         {"algorithm": "auto"},
         {"algorithm": "diffusion:step_size=1e30"},
     ],
@@ -401,7 +402,13 @@ def test_a_run_on_mpi_is_judged_without_what_it_prints(monkeypatch, settings):
     real = study_runs.run_on_mpi("", raw | {"transport": "sync"})
     assert (real.kinds, real.unconverged) == (simulated.kinds, simulated.unconverged)
     assert real.taken.get("training") == simulated.taken.get("training")
+    assert [row["test_rmse"] for row in real.rows] == [row["test_rmse"] for row in simulated.rows]
     assert real.rows or real.why.startswith("diverged: rank ")
+
+
+def test_forbidding_held_out_rows_makes_another_run_except_in_a_stored_study():
+    assert study_runs.key_of({"held_out": 0}) != study_runs.key_of({})
+    assert study_runs.key_of({"held_out": 0, "format": 9}) == study_runs.key_of({"format": 9})
 
 
 def test_a_published_table_is_repeated_beside_the_published_numbers(tmp_path, capsys, monkeypatch):
