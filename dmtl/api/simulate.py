@@ -28,6 +28,7 @@ from dmtl.network.generators.common import GraphGenerator
 from dmtl.results._defence import judge_run
 from dmtl.results._defence_table import Defence
 from dmtl.results._following import collect_following, describe_following
+from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import TrustLog, Warner, warn
 from dmtl.runtime.runner import Runner
@@ -289,6 +290,9 @@ def simulate(
     final_warnings = [outcome.unconverged] if is_new else []
     following, doubt = describe_following(rank.get for rank in collect_following(nodes, outcome.states, plan.byzantine))
     final_warnings += [doubt] if doubt else []
+    if LIMITED_SHARE in outcome.history:
+        shares = np.delete(outcome.history[LIMITED_SHARE][-1], [*plan.byzantine])
+        final_warnings += filter(None, [describe_limited_tests(shares.tolist())])
     warn(final_warnings)
     if outcome.falling and not states:  # A caller who continues a run piece by piece knows that it is unfinished.
         log_inferences([outcome.falling.replace("--rounds", "rounds")])

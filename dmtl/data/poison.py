@@ -13,12 +13,14 @@ from numpy.typing import NDArray
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset, Poison
 
-__all__ = ["LabelFlip", "NoiseFeatures", "RandomLabels", "RotateLabels", "WrongTask"]
+__all__ = ["LabelFlip", "NoiseFeatures", "RandomLabels", "RotateLabels", "WrongTask", "reverse_counts"]
 
 
 @dataclass(frozen=True, slots=True)
 class LabelFlip(Poison):
     """Flip training labels: y becomes classes - 1 - y, and a number is mirrored at the level of the targets.
+
+    Counts must not become negative, so their order is reversed: the row with the smallest gets the largest.
 
     Differences from the paper: regression.
 
@@ -35,6 +37,15 @@ class LabelFlip(Poison):
         rows, y = _rows(self.share, data, rng), data.y.copy()
         y[rows] = data.classes - 1 - y[rows] if data.classes else -y[rows]
         return replace(data, y=y)
+
+
+def reverse_counts(data: Dataset, share: float, rng: np.random.Generator) -> Dataset:
+    """Return counts under ``LabelFlip``: in a share of the rows, the k-th smallest becomes the k-th largest."""
+    positions = _rows(share, data, rng)
+    order = np.argsort(data.y, kind="stable")
+    y = data.y.copy()
+    y[order[positions]] = data.y[order[::-1][positions]]
+    return replace(data, y=y)
 
 
 @dataclass(frozen=True, slots=True)

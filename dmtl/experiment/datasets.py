@@ -21,6 +21,7 @@ from dmtl._inputs.advice import advise
 from dmtl._inputs.text import list_names
 from dmtl.core._batched.groups import FEWEST
 from dmtl.core._batched.values import each, from_batch, number
+from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Mask, Mat, Vec
@@ -32,6 +33,7 @@ from dmtl.data._repeats import count_repeats
 from dmtl.data._shared_rows import divide_together
 from dmtl.data.collective import ROWS, OwnRanks
 from dmtl.data.features import mapped
+from dmtl.data.poison import LabelFlip, reverse_counts
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import (
     Scale,
@@ -292,7 +294,11 @@ class Datasets:
         if rank in self.byzantine and (poison := self.byzantine[rank].poison):
             if (source := poison.source(rank, len(self.rows))) != rank:
                 data = with_training_rows(data, self._true_data(source))
-            data = poison(data, stream(self.config.seed, Purpose.POISON, rank))
+            rng = stream(self.config.seed, Purpose.POISON, rank)
+            if type(poison) is LabelFlip and (self.config.task or {}).get("name") in COUNT_LOSSES:
+                data = reverse_counts(data, poison.share, rng)
+            else:
+                data = poison(data, rng)
         features = self.agree_on_dictionary() or self.features
         return in_precision(mapped(data, features) if features else data, self.config.dtype)
 

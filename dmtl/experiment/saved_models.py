@@ -8,6 +8,7 @@ mean, deviation       (p,) the scale of the features: a feature is (x - mean) / 
 filling               (p,) replaces missing features, where the data had gaps
 marginals             (g + 1, p) of --features auto: the agreed distribution of each feature; see ``_dictionary``
 training_moments      (2, p) mean and deviation of the features in the task's rows, for the linear models of auto
+count_limits          (k, 3 + q) the limit on the counts that each model predicts; see ``tasks._count_limit``
 statistics.0 ..       (s,) means and variances of the batch norms of a network, where it has any
 own.*, population.*   of a mixed model; see ``_stored_inference``
 complete.*            the same from the rows without gaps
@@ -119,6 +120,8 @@ class Model(NamedTuple):
     """``own`` and ``population`` of the rows without gaps, which give the effects and flags but do not predict"""
     training_moments: Mat | None = None
     """(2, p) the mean of each feature in the task's rows, and its deviation there or else the larger ``deviation``"""
+    count_limits: Mat | None = None
+    """(k, 3 + q) the packed ``CountLimit`` of each model, for q mapped features; None: counts are not limited"""
 
     @property
     def dictionary(self) -> Dictionary | None:
@@ -200,8 +203,12 @@ def _model(facts: Facts, arrays: Mapping[str, Any], tasks: Sequence[str]) -> Mod
     moments = arrays.get("training_moments")
     if moments is not None and (moments.shape != (2, facts.columns) or (moments[1] <= 0).any()):
         raise ValueError("its moments do not fit its features")
-    model = model._replace(training_moments=moments)
     size = models.shape[1]
+    limits = arrays.get("count_limits")
+    shapes = (len(models), size + 2), (len(models), size + 3)  # A model may have an intercept.
+    if limits is not None and (limits.shape not in shapes or not np.isfinite(limits).all()):
+        raise ValueError("its limits on counts do not fit its features")
+    model = model._replace(training_moments=moments, count_limits=limits)
     own = read_own(arrays, size)
     population = read_population(arrays, size, tasks)
     model = model._replace(own=own, population=population, marginals=_read_marginals(facts, arrays))

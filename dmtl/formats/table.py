@@ -162,7 +162,9 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "data file": {"labelled": "numbers"},
         "algorithm shared-subspace": {"settles": False},
     },
-    10: {},
+    10: {
+        **{f"task {name}": {"limited": False} for name in ("poisson", "negative-binomial")},
+    },
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""
 

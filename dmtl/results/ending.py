@@ -16,6 +16,7 @@ from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_
 from dmtl.results._advice import advise_on_loss
 from dmtl.results._defence_table import UNSCREENED
 from dmtl.results._following import describe_following
+from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
 from dmtl.results._sites import has_ended, site_warnings
 from dmtl.results.baseline import better_baseline, learns_alone
 from dmtl.results.checkpoints import loss_marker
@@ -119,10 +120,11 @@ def read_ending(
         error += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
     sites = site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
     following, doubt = describe_following(line.get for line in last.values())
+    limited = describe_limited_tests(line.get(LIMITED_SHARE) for line in last.values())
     return ending._replace(
         error=error,
         absent=_describe_absent(absent) if error or judged else "",
-        sites=tuple(filter(None, [*sites, doubt])),
+        sites=tuple(filter(None, [*sites, doubt, limited])),
         alone=alone,
         following=following,
         advice=advice,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, cast
 
 import numpy as np
@@ -47,6 +47,8 @@ class NegativeBinomial(Poisson):
     """as for 'poisson'"""
     dispersion: float | str = AUTO
     """alpha, above 0; auto: estimated"""
+    limited: bool = field(default=True, kw_only=True)
+    """as for 'poisson'"""
     example: ClassVar[Mapping[str, Any]] = {"dispersion": 0.5}
     _name: ClassVar[str] = "negative-binomial"
 

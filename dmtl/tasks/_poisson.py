@@ -5,14 +5,14 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import ClassVar, Self, cast
 
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl.core._batched.values import number
+from dmtl.core._batched.values import each, number
 from dmtl.core._newton import conjugate_gradients, proximal_point
 from dmtl.core._observations import Observations
 from dmtl.core.errors import ConfigError
@@ -20,6 +20,7 @@ from dmtl.core.task import Curved, Proximable, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.data.sparse import gram, is_sparse
+from dmtl.tasks._count_limit import limit_scores
 from dmtl.tasks._evidence import ClassTask, check_ridge
 from dmtl.tasks.linear import scale_rows, top_eigenvalue
 from dmtl.tasks.rows import (
@@ -60,7 +61,10 @@ class Poisson(RidgeSettings):
     polynomial of second order above a ceiling: four times the largest count of the rank plus 1, or four times the
     largest count that its own fit expects, if that is more. The rank's own minimiser is therefore exact, and so is f
     at every model that expects less. Metrics, predictions and the likelihood of the Bayesian methods have no ceiling.
-    Predictions are expected counts. Metrics, as weighted means: deviance, loss (half of it, as in f) and rmse.
+
+    Predictions are expected counts. For test rows and new rows, the rate is limited to about twice the largest one in
+    the rank's training rows. That limit is higher with few rows, and rises along trends such as time.
+    Metrics, as weighted means: deviance, loss (half of it, as in f), rmse, and limited (the share of such test rows).
 
     Reference: J. Nelder and R. Wedderburn, Generalized linear models, J. Royal Statistical Society A, 1972.
     """
@@ -71,6 +75,8 @@ class Poisson(RidgeSettings):
     """rows per mini-batch, drawn without replacement, where gradients are stochastic; 0: all rows even then"""
     bias: bool = True
     """whether a constant 1 is the last feature"""
+    limited: bool = field(default=True, kw_only=True)
+    """whether predictions far above the rank's training counts are limited; training is the same either way"""
     takes_sparse: ClassVar[bool] = True
     takes_weights: ClassVar[bool] = True
     takes_exposure: ClassVar[bool] = True
@@ -117,6 +123,16 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
     def dim(self) -> int:
         """Length d of the parameter vector."""
         return int(self.parts.train.x.shape[1])
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether the predictions for test rows are limited; see ``_count_limit``."""
+        return cast(Poisson, self.settings).limited
+
+    def test_losses(self, w: Vec) -> Vec:
+        """Return the loss of the prediction for each test row."""
+        test = self.parts.test
+        return apply_weights(test, self._half_deviances(test.y, self._predict_scores(test, w), self.log_ceiling))
 
     def curvature(self, w: Vec) -> Mat:
         """Return X'diag(mu)X/m + l2 I, (d, d), in double precision."""
@@ -179,7 +195,11 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
 
         def measure(part: Part) -> dict[str, float]:
             expected = weighted_sum(shares, [self._predicted(part, w) for w in models])
-            return self._count_metrics(part, np.log(np.maximum(expected, np.finfo(expected.dtype).tiny)))
+            metrics = self._count_metrics(part, np.log(np.maximum(expected, np.finfo(expected.dtype).tiny)))
+            if self._limits(part):
+                cuts = sum(compute_scores(part, w) - self._predict_scores(part, w) for w in models)
+                metrics["limited"] = average_rows(part, np.greater(cuts, 0))
+            return metrics
 
         return report(self.parts, measure(self.parts.train)["loss"] * self._mean_weight(), measure)
 
@@ -225,8 +245,19 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
     def _observations(self, keeps_sparse: bool = False) -> Observations:
         return self._training_observations("poisson", keeps_sparse, self.parts.train.y)
 
+    def _limits(self, part: Part) -> bool:
+        """Held-out rows judge models, and a limit would hide from them how wild a model is."""
+        return self.is_limited and part is self.parts.test
+
+    def _predict_scores(self, part: Part, w: Vec) -> Vec:
+        """Return the logarithms (m,) of the predicted counts."""
+        if not self._limits(part):
+            return compute_scores(part, w)
+        scores = each(limit_scores, self.parts.train, part.x, w, self.settings.bias)
+        return scores if part.offsets is None else scores + part.offsets
+
     def _predicted(self, part: Part, w: Vec) -> Mat:
-        expected: Vec = np.exp(np.minimum(compute_scores(part, w), OVERFLOW))
+        expected: Vec = np.exp(np.minimum(self._predict_scores(part, w), OVERFLOW))
         return expected
 
     def _slopes(self, part: Part, w: Vec) -> Mat:
@@ -238,7 +269,11 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         return apply_weights(part, self._half_deviances(part.y, compute_scores(part, w), self.log_ceiling))
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
-        return self._count_metrics(part, compute_scores(part, w))
+        scores = self._predict_scores(part, w)
+        metrics = self._count_metrics(part, scores)
+        if self._limits(part):
+            metrics["limited"] = average_rows(part, scores < compute_scores(part, w))
+        return metrics
 
     def _count_metrics(self, part: Part, scores: Vec) -> dict[str, float]:
         """Return Poisson's mean deviance, the mean loss, and the root mean squared error of exp(``scores``)."""

@@ -12,6 +12,7 @@ from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Task, Vec
 from dmtl.data.sparse import is_sparse, moments
 from dmtl.experiment.saved_models import Model
+from dmtl.results._model._count_limits import describe_limited_rows
 
 __all__ = ["describe_extrapolation", "record_training_moments", "use_scale_of_run"]
 
@@ -46,7 +47,8 @@ def describe_extrapolation(
     tasks: Mapping[str, NDArray[np.int64]],
     describe_row: Callable[[int], str] = lambda row: f"row {row + 1}",
 ) -> list[str]:
-    """Return a note on the ``rows`` (m, p) that lie far from the training rows of their ``tasks``, if there are any."""
+    """Return notes on the ``rows`` (m, p) whose features or predicted counts lie far from those of their ``tasks``."""
+    limited = describe_limited_rows(find_model, rows, tasks, describe_row)
     count = 0
     largest_distance = 0.0
     farthest = ""
@@ -70,10 +72,11 @@ def describe_extrapolation(
                 f"standard deviations from its mean in {reference}"
             )
     if not count:
-        return []
+        return limited
     return [
         f"the model extrapolates far for {count:,} of {rows.shape[0]:,} rows, and may be far off there. {farthest}. "
-        f"Check such values, or fit the logarithm of a skewed column"
+        f"Check such values, or fit the logarithm of a skewed column",
+        *limited,
     ]
 
 

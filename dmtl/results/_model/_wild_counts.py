@@ -18,9 +18,7 @@ from dmtl.experiment.saved_models import Model
 __all__ = ["WILD_COUNTS", "describe_wild_counts"]
 
 _FACTOR = 4
-WILD_COUNTS = (
-    f"The model predicts over {_FACTOR} times a task's largest count for some of that task's own training rows"
-)
+WILD_COUNTS = f"The effects imply over {_FACTOR} times a task's largest count for some of that task's own training rows"
 """How each such note begins."""
 
 

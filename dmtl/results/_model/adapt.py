@@ -26,6 +26,7 @@ from dmtl.experiment._stored_inference import OwnPosterior, Population
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.experiment.specs import make
 from dmtl.formats.durable import make_folder
+from dmtl.results._model._count_limits import record_count_limits
 from dmtl.results._model._extrapolation import record_training_moments
 from dmtl.results._model.evaluate import model_inputs
 from dmtl.results._model.model_file import pack_arrays
@@ -101,7 +102,7 @@ def _adapt(prior: Model, population: Population, peers: Mat, name: str, data: Da
     own = OwnPosterior(expansion @ posterior.covariance @ expansion.T, noise, noise_dof + len(rows.y) - 1)
     facts = msgspec.structs.replace(prior.facts, label=name)
     model = prior._replace(facts=facts, models=(expansion @ posterior.model)[None], own=own)
-    return record_training_moments(model, task)
+    return record_training_moments(record_count_limits(model, task), task)
 
 
 def _read_rows(facts: Facts, data: Any, task_column: str) -> Pool:

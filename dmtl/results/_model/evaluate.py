@@ -14,6 +14,8 @@ from dmtl.data.sparse import dense, entries, filled_with, scaled
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.specs import make
 from dmtl.results._model.contrasts import layout
+from dmtl.tasks._count_limit import CountLimit
+from dmtl.tasks._poisson import OVERFLOW, Poisson
 from dmtl.tasks.rows import weighted_sum
 
 __all__ = ["compute_outputs", "design_matrix", "model_inputs"]
@@ -57,6 +59,13 @@ def compute_outputs(model: Model, inputs: Mat) -> Mat:
     count = inputs.shape[0]
     training = inputs[[0, 0]] if count else np.zeros((2, inputs.shape[1]))  # A batch norm needs two rows.
     data = Dataset(training, np.zeros(2), inputs[:0], np.zeros(0), inputs, np.zeros(count), classes=facts.classes)
-    task = make("task", facts.task).build(replace(data, level=facts.level, unit=facts.unit))
+    settings = make("task", facts.task)
+    if isinstance(settings, Poisson):  # The limits come from the true training rows, and are stored.
+        settings = replace(settings, limited=False)
+    task = settings.build(replace(data, level=facts.level, unit=facts.unit))
     pairs = zip(model.models, model.statistics, strict=True)
-    return weighted_sum(model.shares, [task.with_statistics(known).predictions(w) for w, known in pairs])
+    outputs = [task.with_statistics(known).predictions(w) for w, known in pairs]
+    if model.count_limits is not None:
+        for rates, limit in zip(outputs, model.count_limits, strict=True):
+            np.minimum(rates, np.exp(np.minimum(CountLimit.unpack(limit).evaluate(inputs), OVERFLOW)), out=rates)
+    return weighted_sum(model.shares, outputs)

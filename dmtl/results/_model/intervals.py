@@ -21,6 +21,7 @@ from dmtl.results._model.contrasts import columns_of_features, layout, variances
 from dmtl.results._model.fit_record import FitRecord
 from dmtl.results._model.model_choice import list_names
 from dmtl.results._model.new_tasks import best_informed
+from dmtl.tasks._count_limit import CountLimit
 
 __all__ = ["Calibration", "check_level", "conformity_scores", "posterior_bounds", "variance_of_gaps"]
 
@@ -62,7 +63,10 @@ def posterior_bounds(
         return expit(log_odds - margin), expit(log_odds + margin)
     variance = variances(design, own.covariance) + unknown
     if facts.task.get("name") in COUNT_LOSSES:
-        return _count_bounds(scores[:, 0] + np.log(exposure), variance, max(own.noise - 1, 0.0), upper)
+        log_rates = scores[:, 0]
+        if model.count_limits is not None:
+            log_rates = np.minimum(log_rates, CountLimit.unpack(model.count_limits[0]).evaluate(design))
+        return _count_bounds(log_rates + np.log(exposure), variance, max(own.noise - 1, 0.0), upper)
     centre = facts.level + facts.unit * scores[:, 0]
     margin = facts.unit * stdtrit(own.freedom, upper) * np.sqrt(variance + own.noise)
     return centre - margin, centre + margin

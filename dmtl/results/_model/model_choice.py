@@ -13,6 +13,7 @@ from dmtl.core.errors import ConfigError, unknown
 from dmtl.experiment.families import family_of
 from dmtl.experiment.saved_models import Model
 from dmtl.results._absent_ranks import COPY_ADVICE
+from dmtl.results._model._count_limits import share_count_limits
 
 __all__ = ["ModelChoice", "list_names", "trains_one_model"]
 
@@ -126,14 +127,14 @@ class ModelChoice:
         informed = best_informed(self.models)
         if not (informed and self._has_one_target):
             return None
-        return _Fallback(population_model(*informed), "the population model, which is less certain")
+        return _Fallback(self._for_any_task(population_model(*informed)), "the population model, which is less certain")
 
     @cached_property
     def _typical(self) -> _Fallback | None:
         from dmtl.results._model.new_tasks import typical_model
 
         model = typical_model(self.models) if self._has_one_target else None
-        return model and _Fallback(model, "the median of the tasks' models")
+        return model and _Fallback(self._for_any_task(model), "the median of the tasks' models")
 
     @cached_property
     def _common(self) -> Model | None:
@@ -142,9 +143,14 @@ class ModelChoice:
         if not models or len({model.models.shape for model in models}) > 1:
             return None
         if len(models) == 1:  # It agrees with itself, which says nothing about the models of other sites.
-            return models[0] if self._facts.one_model or self._facts.ranks == 1 else None
+            return self._for_any_task(models[0]) if self._facts.one_model or self._facts.ranks == 1 else None
         stacked = np.array([model.models for model in models])
         scales = np.array([[*each.mean, *each.deviation, each.facts.level, each.facts.unit] for each in models])
         mean = stacked.mean(axis=0)
         differ = np.abs(stacked - mean).max() > _EQUAL * max(np.abs(mean).max(), np.finfo(np.float64).tiny)
-        return None if differ or np.ptp(scales, axis=0).any() else models[0]._replace(models=mean, own=None)
+        if differ or np.ptp(scales, axis=0).any():
+            return None
+        return self._for_any_task(models[0]._replace(models=mean, own=None))
+
+    def _for_any_task(self, model: Model) -> Model:
+        return share_count_limits(model, self.models.values())

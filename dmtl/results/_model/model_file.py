@@ -25,6 +25,7 @@ from dmtl.experiment.config import true_format
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES, FORMAT
+from dmtl.results._model._count_limits import record_count_limits
 from dmtl.results._model._extrapolation import record_training_moments
 from dmtl.results._model._tensors import pack_tensors
 from dmtl.results._model.model_choice import trains_one_model
@@ -96,6 +97,7 @@ def _describe_model(
     marginals = dictionary.marginals if dictionary else None
     shares = np.asarray(shares, np.float64)
     model = Model(facts, np.asarray(models), shares, *scale, filling, statistics, own, population, marginals, *complete)
+    model = record_count_limits(model, node.task)
     # A compressor may add noise for privacy, which exact moments would undo.
     has_moments = facts.method in ("mixed-model", "empirical-bayes") and not config.compressor
     return record_training_moments(model, node.task) if has_moments else model
@@ -130,6 +132,8 @@ def pack_arrays(model: Model, places: Mapping[str, slice]) -> bytes:
         arrays["marginals"] = model.marginals
     if model.training_moments is not None:
         arrays["training_moments"] = model.training_moments
+    if model.count_limits is not None:
+        arrays["count_limits"] = model.count_limits
     layers = {f".{name}": where for name, where in places.items()} or {"": slice(None)}
     for number, parameters in enumerate(model.models):
         arrays |= {f"model.{number}{name}": parameters[where] for name, where in layers.items()}

@@ -16,6 +16,7 @@ from dmtl.experiment.specs import make
 from dmtl.results._model.onnx_dictionary import add_dictionary
 from dmtl.results._model.onnx_graph import Graph
 from dmtl.results.folder import replacing, writing
+from dmtl.tasks._count_limit import CountLimit
 
 __all__ = ["write_onnx"]
 
@@ -65,7 +66,7 @@ def write_onnx(model: Model, path: Path) -> None:
         rows = add_dictionary(graph, rows, dictionary)
         inputs = len(dictionary.groups)
     terms = []
-    for w, share in zip(model.models, model.shares, strict=True):
+    for index, (w, share) in enumerate(zip(model.models, model.shares, strict=True)):
         output = rows
         layers = _split_layers(settings, w, inputs, facts.classes)
         layers[-1] = facts.unit * layers[-1][0], facts.level + facts.unit * layers[-1][1]
@@ -79,6 +80,10 @@ def write_onnx(model: Model, path: Path) -> None:
         elif facts.classes:
             output = graph.node(LINKS[name], output, axis=1)
         elif LINKS[name] == "Exp":
+            if model.count_limits is not None:
+                output = graph.node(
+                    "Min", output, _add_limit(graph, rows, CountLimit.unpack(model.count_limits[index]))
+                )
             output = graph.node("Exp", output)
         terms.append(graph.node("Mul", output, graph.constant(np.float64(share))))
     if facts.classes:
@@ -105,6 +110,14 @@ def write_onnx(model: Model, path: Path) -> None:
     onnx.checker.check_model(exported)
     with writing(path), replacing(path) as file:
         file.write(exported.SerializeToString())
+
+
+def _add_limit(graph: Graph, rows: str, limit: CountLimit) -> str:
+    """Add the nodes of ``CountLimit.evaluate``, and return the name of their result (m, 1)."""
+    trend = graph.node("Gemm", rows, graph.constant(limit.slopes[:, None]), graph.constant([limit.base - limit.start]))
+    return graph.node(
+        "Min", graph.node("Max", trend, graph.constant(limit.base)), graph.constant(limit.base + limit.rise)
+    )
 
 
 def _split_layers(settings: Any, w: Vec, columns: int, classes: int) -> list[tuple[Mat, Vec]]:

@@ -18,6 +18,7 @@ from dmtl.experiment.registry import BUILTIN, find
 from dmtl.experiment.termination import describe_change, find_trend, measure_change
 from dmtl.results._defence import read_defence, read_screen
 from dmtl.results._following import describe_following
+from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, pool_calibration
 from dmtl.results._sites import site_warnings
 from dmtl.results.baseline import better_baseline, learns_alone
@@ -65,6 +66,9 @@ def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunRep
     warnings += [f"{name}: {text}" for name, text in risen.items()]
     doubts = {name: describe_following(rank.last for rank in run.honest)[1] for name, run in named.items()}
     warnings += [f"{name}: {text}" for name, text in doubts.items() if text]
+    for name, run in named.items():
+        if limited := describe_limited_tests(rank.last(LIMITED_SHARE) for rank in run.honest):
+            warnings.append(f"{name}: {limited}")
     ended = {name: run for name, run in named.items() if name not in risen and run.config.get("rounds") != OPEN_END}
     moving = {name: share for name, run in ended.items() if (share := _measure_unconverged(run))}
     if moving:
