@@ -5,7 +5,6 @@ What ``dmtl run`` refuses without --force is reported as a warning; what cannot 
 
 from __future__ import annotations
 
-import os
 import shutil
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -39,9 +38,10 @@ from dmtl.experiment.specs import describe
 from dmtl.legacy.keys import in_check
 from dmtl.network._cuts import find_parts
 from dmtl.results.report.reader import spec_text
+from dmtl.runtime._resources import count_cores
 from dmtl.runtime.mpi.world import find_mpirun, launcher
 
-__all__ = ["cores", "examine", "print_check"]
+__all__ = ["examine", "print_check"]
 
 MOST_NAMES = 12
 """tasks, features or classes that are listed"""
@@ -63,7 +63,7 @@ def print_check(
         if launched.rank:
             return
         hash_data(plan)  # Each rank reads and compares all data, and then makes its own task alone.
-        start = start_lines(loading, process_time() - began, -(-plan.topology.size // hosts), cores())
+        start = start_lines(loading, process_time() - began, -(-plan.topology.size // hosts), count_cores())
         sections = {**examine(plan, b, hosts), "start-up (estimate for machines like this one)": start}
     except ConfigError:
         # One site's rows may be too few for a run of their own.
@@ -115,11 +115,6 @@ def examine(plan: Plan, b: int | None = None, hosts: int = 1) -> dict[str, list[
         "batches of tasks in one process": describe_batches(plan),
         "transport": _transport_lines(plan.topology.size),
     }
-
-
-def cores() -> int:
-    """Return the number of cores that this process may use."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def _decision_line(decision: Decision) -> Line:
@@ -188,7 +183,7 @@ def _task_text(plan: Plan, rank: int, share: Share) -> str:
 def _transport_lines(ranks: int) -> list[Line]:
     """Report whether MPI is installed, without loading it, and the command that starts the run."""
     installed = find_spec("mpi4py") is not None
-    available = cores()
+    available = count_cores()
     mpirun = find_mpirun()
     starter = mpirun or shutil.which("srun")
     command = f"{'srun' if starter and starter.endswith('srun') else 'mpirun'} -n {ranks} dmtl run ..."

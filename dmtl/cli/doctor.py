@@ -19,10 +19,10 @@ from dmtl.cli import _diagnosis as diagnosis
 from dmtl.cli._console import print_json, print_table
 from dmtl.cli._diagnosis import Check, Loaded
 from dmtl.cli._programs import LIMIT, ompi_info, output, run_program
-from dmtl.cli.check import cores
 from dmtl.core.errors import TransportError
 from dmtl.legacy.keys import in_doctor
 from dmtl.results.folder import installed_version
+from dmtl.runtime._resources import count_cores
 from dmtl.runtime.mpi.launchers import is_child
 from dmtl.runtime.mpi.world import Launch, find_mpirun, has_started, launcher, machine, world
 
@@ -55,7 +55,7 @@ def examine(launched: Launch, environment: Mapping[str, str]) -> list[Check]:
     if not launched.size:  # Only MPI knows the size.
         launched = launched._replace(size=max(loaded.size, launched.rank + 1))
     library = diagnosis.library_check(launched, loaded)
-    ranks, available = machine() if has_started() else (diagnosis.local_ranks(environment), cores())
+    ranks, available = machine() if has_started() else (diagnosis.local_ranks(environment), count_cores())
     if _rank(launched):
         return [library]
     mpirun = find_mpirun()

@@ -13,8 +13,8 @@ import numpy as np
 
 from dmtl._inputs.kinds import Kind
 from dmtl.cli._console import plural, say
-from dmtl.cli.check import cores
 from dmtl.cli.options import reader
+from dmtl.cli.study import free_cores
 from dmtl.core.errors import ConfigError
 from dmtl.results.folder import writing
 from dmtl.results.report.formatting import fold_to_terminal
@@ -77,7 +77,7 @@ def _measure_methods(board: Kept, rows: Sequence[str], seeds: int | None, data: 
     """Return the errors of some rows of the board of methods, on as many seeds as the other rows have."""
     cells = [*product(rows, board.settings, (NONE, *board.attacks()))]
     errors: Errors = {}
-    for batch in measured(cells, board.seeds[: seeds or BOARD_SEEDS], data, jobs or cores()):
+    for batch in measured(cells, board.seeds[: seeds or BOARD_SEEDS], data, jobs or free_cores()):
         errors |= batch
         say(f"{len(errors)} of {len(cells)} cells")
     return errors
@@ -104,7 +104,7 @@ def measure(runs: Iterable[tuple[Place, dict[str, Any]]], folder: Path, jobs: in
     done = known(folder)
     todo = {key: raw for key, (_, raw) in wanted.items() if key not in done}
     say(f"{len(wanted)} runs, {len(wanted) - len(todo)} of them done")
-    done |= {run.key: run for run in shown(compute(todo, folder, jobs or cores()), len(todo))}
+    done |= {run.key: run for run in shown(compute(todo, folder, jobs or free_cores()), len(todo))}
     errors = defaultdict[Place, tuple[float, ...]](tuple)
     for key, (cell, _) in wanted.items():
         rows = [row for row in done[key].rows if not row["byzantine"]]

@@ -19,14 +19,15 @@ from dmtl.cli._console import format_bytes, plural, say
 from dmtl.cli._diagnosis import local_ranks
 from dmtl.cli._figures import Request
 from dmtl.cli._shorthands import SHORTHANDS
-from dmtl.cli.check import cores
 from dmtl.cli.options import check_code, reader
 from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError, unknown
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import look_up_alias, names
 from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS, FIRST_FORMAT_WITH_T_TESTS, FORMAT
+from dmtl.results._absent_ranks import COPY_ADVICE
 from dmtl.results.folder import replacing, writing
+from dmtl.runtime._resources import count_cores, count_threads, limit_processes, measure_resident_memory
 from dmtl.runtime.mpi.watchdog import is_first
 from dmtl.runtime.mpi.world import launcher
 from dmtl.study._common_plans import describe_data, has_common_reference
@@ -141,6 +142,7 @@ def print_study(
         done = _read_done(path, runs)
         if len(done) < len(runs):
             _say(f"part {first + 1} of {count} is done; the part that ends last writes the table", silent)
+            _say(f"if the parts share no disk, {COPY_ADVICE}, and start the study again there", silent)
             return
     rows = grid.list_rows(done)
     if not rows:
@@ -361,6 +363,7 @@ def report_study(
     request = Request(plots, figure, metric, along, width, labels)
     label_of = request.read_labels([value for values in grid.over.values() for value in values])
     grid = grid.relabel(label_of)
+    _warn_of_missing_runs(path, grid, runs)
     results = grid.list_results(runs)
     if any(_lacks_weakness(runs[result.key]) for result in results):
         say("an earlier release may not have marked all runs beyond a guarantee. Start the study again.", warning=True)
@@ -405,6 +408,16 @@ def report_study(
     _warn_of_unmatched(path, grid, False)
     if figure:
         draw(table, Path(figure), width or 1, results)
+
+
+def _warn_of_missing_runs(folder: Path, grid: Grid, done: Mapping[str, Done]) -> None:
+    keys = {name.partition("#")[0] for name in grid.runs}.union(grid.references.values())
+    if missing := keys - done.keys():
+        say(
+            f"{folder} lacks {len(missing):,} of the study's {len(keys):,} runs, and the report leaves them out. If "
+            f"the parts share no disk, {COPY_ADVICE}. Otherwise wait for them, or start the study again.",
+            warning=True,
+        )
 
 
 def _add_accuracy(ranks: Ranks) -> Ranks:
@@ -503,8 +516,9 @@ def _parse_part(text: str) -> tuple[int, int]:
 
 
 def free_cores() -> int:
-    """Return the number of cores for this process: those that it may use, shared with the other ranks here."""
-    return max(1, cores() // local_ranks(os.environ))
+    """Return how many workers fit on this process's share of the machine, if each becomes as large as it is."""
+    workers = limit_processes(count_cores() // count_threads(), files_each=3, bytes_each=measure_resident_memory())
+    return max(1, workers // local_ranks(os.environ))
 
 
 def _say_reasons(reasons: Iterable[str], quiet: bool, failure: str = "failed") -> None:

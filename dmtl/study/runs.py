@@ -288,7 +288,8 @@ def estimate(todo: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tupl
     """Return the seconds that all runs will take, and the bytes of each worker, from a few of them."""
     few = dict(list(todo.items())[:: max(1, len(todo) // (3 * jobs))])
     costs = [done.rows[0] for done in _compute(few, jobs, partial(_measure, run))]
-    return sum(each["seconds"] for each in costs) / len(costs) * len(todo) / jobs, max(each["peak"] for each in costs)
+    seconds = sum(each["seconds"] for each in costs) / len(costs) * len(todo) / min(jobs, len(todo))
+    return seconds, max(each["peak"] for each in costs)
 
 
 def _measure(run: Run, key: str, raw: Mapping[str, Any]) -> Done:

@@ -162,3 +162,11 @@ def test_ranks_that_saved_nothing_start_anew(job, lost, flags):
         path.unlink()
     assert job("abc", *RESUME, *flags).stderr.count("from its own round 0") == 3
     assert len(load(merge()).tasks) == 9
+
+
+def test_the_report_on_a_part_of_a_study_counts_the_missing_runs(job):
+    study = ("study", *RUN[1:], "--over", "algorithm=local,diffusion", "--seeds", "3", "--jobs", "1", "--out", "run")
+    assert COPY in job("abc", *study).stderr
+    assert "lacks 4 of the study's 6 runs" in dmtl("report", "a/run").stderr
+    whole = dmtl("report", str(merge()))
+    assert (whole.code, "lacks" in whole.stderr) == (0, False)

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from dmtl.cli.study import free_cores
 from dmtl.core.errors import TransportError
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
@@ -78,6 +79,13 @@ def test_threads_of_all_processes_fit_on_the_cores(groups, monkeypatch):
     assert share_cores(32) == {"OMP_NUM_THREADS": "8"}
     monkeypatch.setenv("OMP_NUM_THREADS", "3")
     assert share_cores(32) == {"OMP_NUM_THREADS": "3"}
+
+
+def test_a_study_has_no_more_workers_than_fit_into_memory(groups, monkeypatch):
+    monkeypatch.setattr("dmtl.cli.study.measure_resident_memory", lambda: 2**30)
+    assert free_cores() == 256
+    (groups / "memory.max").write_text(str(2**33))
+    assert free_cores() == 8
 
 
 def test_sockets_and_mappings_do_not_grow_with_the_pairs_of_processes():
