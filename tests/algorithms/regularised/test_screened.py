@@ -211,7 +211,7 @@ def test_a_resumed_run_has_the_same_bits(tmp_path, stop):
     check_equal(tmp_path / "whole", tmp_path / "parts", 6)
 
 
-@pytest.mark.parametrize("obstacle", [{"stop": "settled=1%"}, {"task": "hinge"}])
+@pytest.mark.parametrize("obstacle", [{"data": "synthetic:features=2001,rows=5"}, {"task": "hinge"}])
 def test_a_run_that_cannot_have_the_form_says_so(obstacle):
     settings = {"data": "synthetic:classes=2", "ranks": 4, **obstacle}
     plan = dmtl.plan(dmtl.load(settings | {"algorithm": "dmtrl", "screen": "auto"}))
