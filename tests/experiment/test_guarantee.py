@@ -8,6 +8,7 @@ import pytest
 import dmtl
 from dmtl._inputs.kinds import BEYOND_GUARANTEE, find_kind
 from dmtl.cli._resilience import screen_lines
+from dmtl.results._verdict import Threat, _describe_guarantee
 from dmtl.runtime.simulated import run_nodes
 from dmtl.study.runs import name_weakness, run_once
 
@@ -178,3 +179,13 @@ def test_the_stated_share_of_a_limited_force_holds_and_a_steady_pull_uses_much_o
     local_model = task.prox(np.zeros(task.dim), 1e-9)
     moved = np.linalg.norm(run_nodes(nodes, 100)[0].x - local_model) / np.linalg.norm(local_model[:-1])
     assert stated / 5 < moved <= stated
+
+
+def test_a_report_does_not_repeat_a_withdrawn_guarantee():
+    def describe(guarantee):
+        return _describe_guarantee(Threat("push", "", "", guarantee, False, {}), "the screen")
+
+    stored = "in benchmarks the honest ranks' mean test error is at most 1.3 times that of learning alone"
+    assert "1.3" not in describe(stored)
+    present = make_plan(screen="auto").guarantee
+    assert describe(present) == f"guarantee: {present}"
