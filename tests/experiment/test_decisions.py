@@ -123,3 +123,10 @@ def test_a_run_whose_loss_has_no_screened_form_is_not_advised_what_it_has_tried(
     assert "--screen auto has no effect" in run.warnings[0]
     assert "turns its defence on" not in " ".join(run.warnings)
     assert "--algorithm" in advise_on_loss(msgspec.to_builtins(run.config), True, False)
+
+
+def test_compression_gives_way_to_the_defence_against_a_majority():
+    run = make_plan(algorithm="auto:trust_majority=false", compressor="top-k")
+    assert digest(run.config) == digest(make_plan(algorithm="auto:trust_majority=false").config)
+    assert [*list_overruled(run)] == ["compressor"]
+    assert make_plan(algorithm="auto", compressor="top-k").compressor

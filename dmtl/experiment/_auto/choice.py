@@ -57,6 +57,9 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
         if not isinstance(task, Likelihood | LinearTask):
             return _plan_median_pull(auto, draft, has_rows=isinstance(task, NetworkTask))
         if true_format(draft.config) >= FIRST_FORMAT_WITH_SUMMARIES:
+            if plan.compressor and not auto.trust_majority and "compressor" in draft.rules.yielding_options:
+                reason = "trust_majority=false needs sealed records, which must arrive exactly."
+                return plan_auto(auto, draft._replace(settings=draft.settings.decide("compressor", None, reason)))
             if obstacle_to_seals := find_obstacle_to_seals(plan):
                 obstacle += f". It needs an honest majority, because {obstacle_to_seals}"
             else:
