@@ -209,7 +209,7 @@ def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> D
 
 
 def _spell_request(config: Config) -> str:
-    """Return the stated settings as TOML. A job would take any default in its file for the user's choice."""
+    """Return the stated settings as TOML. A file with all settings cannot tell a stated default from an open one."""
     import tomli_w
 
     from dmtl.experiment.config import is_stated, to_toml

@@ -382,7 +382,14 @@ def test_runs_on_mpi_have_the_numbers_of_the_simulator(tmp_path):
     [
         {"algorithm": "upgrad", "stop": "settled=0.001%"},
         {"algorithm": "laplacian", "screen": "auto"},
-        {"algorithm": "laplacian", "screen": "auto", "personalise": False, "data": "synthetic:tasks=3,rows=200"},
+        {
+            "algorithm": "laplacian",
+            "screen": "auto",
+            "personalise": False,
+            "held_out": 0,
+            "data": "exam",
+            "tasks": "0-2",
+        },
         {"algorithm": "auto"},
         {"algorithm": "diffusion:step_size=1e30"},
     ],
