@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from dmtl._inputs.kinds import Kind, find_kind, mark
 from dmtl.core.errors import ConfigError, DivergedError, TransportError
 from dmtl.experiment.families import is_variant
+from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
 from dmtl.results.folder import json_value, writing
 from dmtl.study._comparison import NO_OUTLINE, Outline, outline_run
 
@@ -155,7 +156,8 @@ def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Don
         log.finish().write(study, key)
     following = collect_following(last.nodes, last.states, plan.byzantine)
     _, doubt = describe_following(rank.get for rank in following)
-    warnings = [*dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged, doubt]))]
+    limited = describe_limited_tests(row.get(LIMITED_SHARE) for row in rows if not row["byzantine"])
+    warnings = [*dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged, doubt, limited]))]
     done = Done(key, rows, "", warnings, weakness, following, is_variant=is_variant(plan.config.algorithm))
     unconverged = bool(outcome.unconverged or outcome.falling) or Kind.UNFINISHED in done.kinds
     return done._replace(unconverged=unconverged, taken=outline_run(plan, last.nodes, last.states, outcome.round))

@@ -10,11 +10,11 @@ A forecast of growth must exceed that. The limit therefore rises at the model's 
 
 * Evenly spaced ones, such as years or doses. They need no evidence, so a small task can use a trend that it has learnt
   from the others.
-* Those whose slope is significant in the task's own rows.
-* Those that are constant in these rows, such as a category that only other tasks have. The limit follows them less far.
+* Those whose slope is significant in the task's own rows, unless these show that the growth slows down.
+* Those that are constant in these rows, such as a category that only other tasks have.
 
-A column with a long tail towards larger counts never qualifies. It is usually a size, whose slope can be highly
-significant although the counts are merely proportional to it.
+It follows the first kind much further than the others. A column with a long tail towards larger counts never qualifies.
+It is usually a size, whose slope can be highly significant although the counts are merely proportional to it.
 
 The limit depends on the model and on the task's own rows alone, and training does not use it. The file of the model
 holds it, so its numbers are rounded and give no row's exact values.
@@ -39,13 +39,15 @@ _SMALL_SAMPLE_HEADROOM = 32.0
 """Divided by the squared number of rows, it is added to that ratio, because a few counts may all be low by chance."""
 _ROUNDING = math.log(2) / 4
 """The step to which logarithms are rounded, always towards a higher limit."""
-_TREND_REACH = 10.0
-_CONSTANT_REACH = 4.0
-"""The standard deviations from a column's mean over which the limit rises."""
+_EVEN_REACH = 10.0
+_OTHER_REACH = 4.0
+"""The standard deviations from a column's mean over which the limit rises: if it is evenly spaced, and otherwise."""
 _MOST_SKEWNESS = 0.6
 _FEWEST_ROWS = 20
 """Fewer rows often hide the long tail of a column, so their significant slopes do not count."""
 _SIGNIFICANCE = 0.001
+_MOST_CONCAVITY = 2.0
+"""The standard errors by which the coefficient of a squared column may lie below 0."""
 _LEAST_VARIANCE = 0.1
 """It is added to the variance of each count, so that one unexpected event does not decide the dispersion."""
 
@@ -95,13 +97,13 @@ def find_limit(train: Part, model: Vec, has_intercept: bool) -> CountLimit:
     if is_sparse(x):  # Columns that are mostly empty are no trends, and might not fit into memory.
         columns = np.flatnonzero(2 * (x != 0).sum(axis=0) >= len(train.y))
         x = x[:, columns].toarray()
-    is_constant = np.ptp(x, axis=0) == 0
-    is_followed = is_constant.copy()
-    is_followed[~is_constant] = _find_trends(train, x[:, ~is_constant], model[columns[~is_constant]], train.x @ model)
-    slopes[columns] = np.where(is_followed, model[columns], 0.0)
+    varies = np.ptp(x, axis=0) > 0
+    reaches = np.full(len(columns), _OTHER_REACH)
+    reaches[varies] = _choose_reaches(train, x[:, varies], model[columns[varies]], train.x @ model)
+    slopes[columns] = np.where(reaches > 0, model[columns], 0.0)
     trend = x @ slopes[columns]
     # On the scale of the run, a column has a standard deviation of 1 in a typical task.
-    reaches = np.where(is_constant, _CONSTANT_REACH, _TREND_REACH * np.maximum(x.std(axis=0), 1.0))
+    reaches *= np.maximum(x.std(axis=0), 1.0)
     start = -_round_up(-trend.max())
     rise = _round_up(trend.mean() + np.linalg.norm(slopes[columns] * reaches) - start)
     return CountLimit(flat.base, start, rise, slopes) if 0 < rise < math.inf else flat
@@ -119,15 +121,14 @@ def _round_up(logarithm: float) -> float:
     return float(np.ceil(logarithm / _ROUNDING - 1e-6) * _ROUNDING)  # An exact multiple stays, whatever its last bit.
 
 
-def _find_trends(train: Part, x: Mat, slopes: Vec, log_rates: Vec) -> Mask:
-    """Return which of the varying columns x (m, k) may be extrapolated with their ``slopes`` (k,)."""
+def _choose_reaches(train: Part, x: Mat, slopes: Vec, log_rates: Vec) -> Vec:
+    """Return over how many standard deviations the limit follows the ``slopes`` (k,) of varying columns x (m, k)."""
     deviations = x.std(axis=0)
     standardised = (x - x.mean(axis=0)) / deviations
     skewness = np.sign(slopes) * np.mean(standardised**3, axis=0)
     is_even = np.array([_is_evenly_spaced(column) for column in x.T], np.bool_)
     is_significant = _test_slopes(train, standardised, slopes * deviations, log_rates)
-    is_trend: Mask = (skewness < _MOST_SKEWNESS) & (is_even | is_significant)
-    return is_trend
+    return np.select([skewness >= _MOST_SKEWNESS, is_even, is_significant], [0.0, _EVEN_REACH, _OTHER_REACH])
 
 
 def _is_evenly_spaced(column: Vec) -> bool:
@@ -137,7 +138,7 @@ def _is_evenly_spaced(column: Vec) -> bool:
 
 
 def _test_slopes(train: Part, x: Mat, slopes: Vec, log_rates: Vec) -> Mask:
-    """Return which slopes pass a quasi-Poisson Wald test. A model that fits badly has a large dispersion, and fails."""
+    """Return which slopes pass a quasi-Poisson Wald test, while a robust score test finds no concavity."""
     from scipy.special import stdtrit
 
     rows, columns = x.shape
@@ -149,8 +150,12 @@ def _test_slopes(train: Part, x: Mat, slopes: Vec, log_rates: Vec) -> Mask:
         return np.zeros(columns, np.bool_)
     shares = curvatures / total
     centred = x - shares @ x
-    covariance = centred.T @ (shares[:, None] * centred) + 1e-9 * np.eye(columns)
+    precision = np.linalg.inv(centred.T @ (shares[:, None] * centred) + 1e-9 * np.eye(columns))
     dispersion = apply_weights(train, (train.y - means) ** 2 / (means + _LEAST_VARIANCE)).sum() / dof
-    standard_errors = np.sqrt(max(dispersion, 1.0) * np.diag(np.linalg.inv(covariance)) / total)
+    standard_errors = np.sqrt(max(dispersion, 1.0) * np.diag(precision) / total)
     is_significant: Mask = np.abs(slopes) > stdtrit(dof, 1 - _SIGNIFICANCE) * standard_errors
-    return is_significant
+    squares = centred**2 - shares @ centred**2
+    squares -= centred @ precision @ (centred.T @ (shares[:, None] * squares))
+    terms = apply_weights(train, train.y - means)[:, None] * squares
+    is_concave: Mask = terms.sum(axis=0) < -_MOST_CONCAVITY * np.linalg.norm(terms, axis=0)
+    return is_significant & ~is_concave

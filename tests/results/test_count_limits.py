@@ -132,6 +132,13 @@ def test_the_limit_follows_significant_and_constant_columns_but_no_skewed_or_idl
     assert np.isfinite(find_limit(task.parts.train, 1e300 * model, True).pack()).all()
 
 
+def test_the_limit_does_not_follow_a_symmetric_size():
+    rng = np.random.default_rng(0)
+    x = rng.uniform(0, 3, (60, 1))
+    task = Poisson().build(make_data(x, rng.poisson(100 * x[:, 0]), x))
+    assert not find_limit(task.parts.train, task.solution, True).slopes.any()
+
+
 @pytest.mark.parametrize("unit", [1.0, 365.0])
 def test_the_limit_is_one_of_rates_and_hides_the_largest_count(unit):
     x = np.geomspace(0.01, 1, 8)[:, None]
