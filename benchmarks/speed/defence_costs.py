@@ -121,7 +121,10 @@ def main() -> None:
     if not (options.baseline / "dmtl").is_dir():
         parser.error(f"--baseline {options.baseline} has no folder dmtl. Give the root of a checkout.")
     load = harness.load()
-    rows = [format_row(*PARTS[part](options)) for part in options.parts]
+    rows = []
+    for part in options.parts:
+        rows.append(format_row(*PARTS[part](options)))
+        harness.say("; ".join(rows[-1]))
     print(harness.table(("cost", "ratio", "processor seconds"), rows))
     print(f"\n{harness.computer(load)}")
 

@@ -65,8 +65,8 @@ class Stopwatch:
         return call
 
     def find_median(self, name: str) -> float:
-        """Return the seconds of the median call, or 0 if there was none."""
-        return sorted(self.calls[name] or [0.0])[len(self.calls[name]) // 2]
+        """Return the seconds of the median call."""
+        return sorted(self.calls[name])[len(self.calls[name]) // 2]
 
 
 def main(folder: Path) -> None:
@@ -95,14 +95,12 @@ def main(folder: Path) -> None:
     end_job = start.MpiBackend.exit
 
     def write_and_end(backend: Any, code: int) -> None:
-        evaluations = len(watch.calls["evaluation"]) / len(watch.calls["round"])
-        extras = watch.find_median("twin") + evaluations * watch.find_median("evaluation")
-        costs = {
-            "job": watch.read(),
-            "round": watch.find_median("round"),
-            "whole round": watch.find_median("round") + extras,
-            "modules": sum(name.partition(".")[0] == "dmtl" for name in sys.modules),
-        }
+        costs = {"job": watch.read(), "modules": sum(name.partition(".")[0] == "dmtl" for name in sys.modules)}
+        if watch.calls["twin"]:  # Other runs play their rounds in a loop that is not timed.
+            evaluations = len(watch.calls["evaluation"]) / len(watch.calls["round"])
+            extras = watch.find_median("twin") + evaluations * watch.find_median("evaluation")
+            costs["round"] = watch.find_median("round")
+            costs["whole round"] = costs["round"] + extras
         (folder / f"dmtl-{rank}.json").write_text(json.dumps(costs))
         end_job(backend, code)
 
