@@ -24,7 +24,6 @@ from dmtl.runtime.backend import AgreedError, Backend, minimises
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.links.addresses import RANK_ASSIGNMENT
-from dmtl.runtime.local.forked import Forked, processes_for
 from dmtl.runtime.memory import keep_pages
 from dmtl.runtime.mpi.backend import MpiBackend
 from dmtl.runtime.mpi.world import is_rank, simulator_named
@@ -130,6 +129,7 @@ def start(settings: Settings, quiet: bool = False, resume: str = "", suggest: Ca
         transport = raw.get("transport")
         if not (is_rank(transport) or transport in ("sync", "async")):
             from dmtl.runtime.local.backend import Local
+            from dmtl.runtime.local.forked import Forked, processes_for
 
             plan = plan_for_runner(load(settings()))
             processes = processes_for(plan)

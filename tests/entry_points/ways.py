@@ -113,7 +113,7 @@ def run(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
 
 
 def forked(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
-    with patch.object(start, "processes_for", lambda _: 2):
+    with patch("dmtl.runtime.local.forked.processes_for", lambda _: 2):
         return run(settings, folder, out)
 
 

@@ -9,7 +9,6 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from dmtl.cli import start
 from dmtl.experiment.config import load
 from dmtl.experiment.placement import by_rows, divided
 from dmtl.experiment.plan import plan
@@ -120,11 +119,11 @@ def test_no_process_is_empty_and_nothing_is_printed_on_odd_graphs(has_metis, mon
 
 def test_a_large_simulation_uses_several_processes_with_the_files_of_one(tmp_path, monkeypatch):
     given = ["run", "-q", "--data", "synthetic:rows=9,features=3", "--ranks", "12", "--topology", "ring"]
-    monkeypatch.setattr(start, "processes_for", lambda _: 3)
+    monkeypatch.setattr("dmtl.runtime.local.forked.processes_for", lambda _: 3)
     assert dmtl(*given, "--rounds", "8", "--checkpoint-every", "3", "--out", str(tmp_path / "three")).code == 0
     assert dmtl("run", "-q", "--resume", str(tmp_path / "three"), "--rounds", "14").code == 0
     wrong = dmtl(*given, "--rounds", "900", "--algorithm", "diffusion:step_size=90", "--out", str(tmp_path / "wrong"))
     assert (wrong.code, "diverged in round" in wrong.stderr) == (3, True)
-    monkeypatch.setattr(start, "processes_for", lambda _: 1)
+    monkeypatch.setattr("dmtl.runtime.local.forked.processes_for", lambda _: 1)
     assert dmtl(*given, "--rounds", "14", "--out", str(tmp_path / "one")).code == 0
     check_equal(tmp_path / "three", tmp_path / "one", 12)

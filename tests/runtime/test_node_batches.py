@@ -14,7 +14,6 @@ import dmtl
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.one_model.pdmm import PDMM
-from dmtl.cli import start
 from dmtl.core._batched.values import Batched, BatchError
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.experiment.config import load, to_toml
@@ -140,7 +139,7 @@ def test_batches_in_several_processes_write_the_files_of_single_nodes(settings, 
     given = {"data": "synthetic:rows=12,features=3", "ranks": 22, "topology": "ring", "rounds": 6, **settings}
     (tmp_path / "run.toml").write_text(to_toml(load(given)))
     run = ("run", "-q", "--config", str(tmp_path / "run.toml"), "--out")
-    with patch.object(start, "processes_for", lambda _: 2):
+    with patch("dmtl.runtime.local.forked.processes_for", lambda _: 2):
         assert command(*run, str(tmp_path / "batches")).code == 0
     with single_nodes():
         assert command(*run, str(tmp_path / "single")).code == 0

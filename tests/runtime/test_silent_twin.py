@@ -4,7 +4,6 @@ from dataclasses import dataclass
 
 import pytest
 
-from dmtl.cli import start
 from dmtl.results._defence import read_defence
 from dmtl.screens.average import Average
 from tests.support.commands import dmtl
@@ -50,7 +49,7 @@ def read_influences(folder):
 @pytest.fixture
 def run(monkeypatch):
     def run_in(processes, *options):
-        monkeypatch.setattr(start, "processes_for", lambda _: processes)
+        monkeypatch.setattr("dmtl.runtime.local.forked.processes_for", lambda _: processes)
         done = dmtl("run", *map(str, options))
         assert done.code == 0, done.stderr
         return done.stderr

@@ -12,7 +12,6 @@ from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.experiment.families import family_of
 from dmtl.experiment.saved_models import Model
-from dmtl.results._absent_ranks import COPY_ADVICE
 from dmtl.results._model._count_limits import share_count_limits
 
 __all__ = ["ModelChoice", "list_names", "trains_one_model"]
@@ -106,6 +105,8 @@ class ModelChoice:
         return max(len(self.models), len(self._tasks_of_run)) < self._facts.ranks
 
     def _describe_part(self) -> str:
+        from dmtl.results._absent_ranks import COPY_ADVICE  # The ranks of a job need not load it.
+
         return f"Only {len(self.models):,} of the run's {self._facts.ranks:,} models are here. For all, {COPY_ADVICE}."
 
     @cached_property
