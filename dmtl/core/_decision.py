@@ -78,6 +78,8 @@ class Circumstances(NamedTuple):
     """Whether, in addition, links go both ways and no screen, attacker or compressor changes a message."""
     needs_gradients: bool
     """Whether the losses allow only gradient steps, as with mini-batches."""
+    prefers_local_solves: bool
+    """Whether ``--screen auto`` has a defence that allows proximal steps, and the loss has them in closed form."""
     batches: int
     """The most mini-batches in an epoch of any rank."""
 

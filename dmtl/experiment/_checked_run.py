@@ -52,7 +52,17 @@ from dmtl.tasks.rows import Rescalable
 if TYPE_CHECKING:
     from dmtl.experiment._tuning_grid import Indices, TuningGrid
 
-__all__ = ["Plan", "choose_rounds", "datasets_of", "hash_data", "settings_of", "tasks_of", "vary", "with_settings"]
+__all__ = [
+    "Plan",
+    "choose_rounds",
+    "count_tuning_rounds",
+    "datasets_of",
+    "hash_data",
+    "settings_of",
+    "tasks_of",
+    "vary",
+    "with_settings",
+]
 
 
 @dataclass(frozen=True)
@@ -538,6 +548,11 @@ def tasks_of(plan: Plan) -> RankTasks:
     return plan._tasks
 
 
+def count_tuning_rounds(plan: Plan) -> int:
+    """Return the rounds of all trials of ``--tune``, in a run whose trials have a fixed length."""
+    return plan._grid.total_rounds if plan.config.tune else 0
+
+
 def choose_rounds(plan: Plan) -> tuple[int, int]:
     """Return the rounds for tuning and for training, in a run that has neither a length nor a stopping criterion."""
     if not (plan.config.agreement == "robust" and plan.byzantine):
@@ -546,5 +561,4 @@ def choose_rounds(plan: Plan) -> tuple[int, int]:
     def gather(sampled: range) -> list[float]:
         return plan._final._tasks.gather_rounds_needed(sampled, distributed=bool(plan.seat))
 
-    tuning_rounds = plan._grid.total_rounds if plan.config.tune else 0
-    return tuning_rounds, agreed_rounds(plan.method, plan.topology.size, gather)
+    return count_tuning_rounds(plan), agreed_rounds(plan.method, plan.topology.size, gather)

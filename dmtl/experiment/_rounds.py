@@ -12,7 +12,7 @@ from dmtl.algorithms.common.solvers import is_accelerated, is_asynchronous
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._needs import Sharing
 from dmtl.core.types import Method, Needs, Screen
-from dmtl.experiment._checked_run import Plan, choose_rounds, settings_of, with_settings
+from dmtl.experiment._checked_run import Plan, choose_rounds, count_tuning_rounds, settings_of, with_settings
 from dmtl.experiment._decisions import Settings
 from dmtl.experiment._situation import Situation
 from dmtl.experiment.config import Config
@@ -69,9 +69,11 @@ def agree_on_rounds(plan: Plan, situation: Situation) -> Plan:
     if settings.request.rounds or config.stream or config.stop or _get_own_rounds(plan.method):
         return plan
     is_fixed = _has_fixed_length(settings.request, plan.screen, situation)
-    tuning_rounds, training_rounds = (0, config.rounds) if is_fixed else choose_rounds(plan)
+    tuning_rounds, training_rounds = (count_tuning_rounds(plan), config.rounds) if is_fixed else choose_rounds(plan)
     if tuning_rounds + training_rounds != config.rounds:
         reason = "the ranks agree on the length beforehand, from the steps that they need to converge alone."
+        if is_fixed:
+            reason = f"the trials of --tune take {tuning_rounds} rounds, and the final run takes {training_rounds}."
         settings = settings.decide("rounds", tuning_rounds + training_rounds, reason)
     return with_settings(plan, settings, last_third=tuning_rounds + 2 * training_rounds // 3)
 
@@ -114,7 +116,12 @@ def _has_fixed_length(config: Config, screen: Screen, situation: Situation) -> b
 
     A screened run need not settle, and where ranks may lie they cannot vote on its end.
     """
-    return situation.hides_attackers and not (screen.linear or config.tune)
+    if not config.tune:
+        return situation.hides_attackers and not screen.linear
+    # A stored run no longer says 'auto', so it is known by its rounds and by the anchor of its screen.
+    has_anchor = screen.anchored or screen._starts_alone
+    may_be_auto = has_anchor and (situation.hides_attackers or config.rounds > 0)
+    return may_be_auto and situation.rules.fixes_tuned_length and config.agreement == "robust"
 
 
 def _rounds_without_waiting(topology: Topology, conditions: Conditions) -> int:

@@ -24,7 +24,7 @@ from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen
 from dmtl.experiment._defence.bounds import starts_alone
 from dmtl.experiment._defence.payload import find_payload
 from dmtl.experiment.checks import on_rank
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.termination import TRIAL_ROUNDS, certifies, parse_stop
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
@@ -128,6 +128,7 @@ class NodeFactory:
         """Wrap the method in the last step."""
         from dmtl.algorithms._auto.alone import AUTO_PARAMETERS
         from dmtl.algorithms.wrappers._personalised.method import Personalised  # Other runs need not load it.
+        from dmtl.legacy._group_step import choose_group_step
 
         return Personalised(
             method,
@@ -139,6 +140,7 @@ class NodeFactory:
             # No figure of a run rests on a Byzantine rank's final model, and for a wide task the step takes seconds.
             skips_last_step=rank in self.byzantine and task.dim > AUTO_PARAMETERS,
             reads_models=self._payload is not Payload.OTHER,
+            group_step=choose_group_step(true_format(self.config)),
         )
 
     @cached_property

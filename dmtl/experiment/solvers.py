@@ -60,8 +60,19 @@ def _describe_run(settings: Settings, screen: Screen, situation: Situation) -> C
         has_complete_rounds=is_complete,
         has_exact_messages=is_complete and not is_distorted,
         needs_gradients=_needs_gradients(config, situation.tasks),
+        prefers_local_solves=_prefers_local_solves(config, screen, situation),
         batches=_count_batches(situation),
     )
+
+
+def _prefers_local_solves(config: Config, screen: Screen, situation: Situation) -> bool:
+    # Without an anchor or a last step, long steps would only speed up a drift that attackers cause.
+    if not (situation.hides_attackers and situation.rules.solves_locally and (config.personalise or screen.anchored)):
+        return False
+    if situation.tasks:
+        return all(isinstance(task, Proximable) and task.direct_prox for task in situation.tasks)
+    loss = config.task or {}
+    return loss.get("name") == "least-squares" and loss.get("l2") != "auto"
 
 
 def _count_batches(situation: Situation) -> int:

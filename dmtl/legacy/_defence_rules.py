@@ -20,6 +20,8 @@ class _Format9(DefenceRules):
     protects_all_methods = False
     checks_payload = False
     honours_held_out = False
+    solves_locally = False
+    fixes_tuned_length = False
 
 
 class _Format8(_Format9):

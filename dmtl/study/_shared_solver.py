@@ -2,7 +2,8 @@
 
 The planner takes the fast solver from a run with a screen, attackers or imperfect links. Beside a cell that keeps it,
 the difference between the solvers would pass for the cost of the screen or the harm of the attack. So if one cell of a
-method loses that solver, all do. A cell whose settings name a solver or a form keeps it if it can.
+method loses that solver, all do. They share the local solves of ``--screen auto`` unless some cell needs gradient
+steps. A cell whose settings name a solver or a form keeps it if it can.
 """
 
 from __future__ import annotations
@@ -76,7 +77,9 @@ def _find_slowest(cells: list[Settings]) -> dict[str, str]:
             continue
         seen.add(circumstances)
         decided = {decision.setting.removeprefix(METHOD): decision.value for decision in run.decisions}
-        if decided.get("solver") == "gradient" and not is_variant(run.config.algorithm):
+        if decided.get("solver") == "proximal":
+            shared = {"solver": "proximal"}
+        elif decided.get("solver") == "gradient" and not is_variant(run.config.algorithm):
             shared = {name: decided[name] for name in ("solver", "form") if name in decided}
             if "form" in shared or "form" not in run.config.algorithm:
                 break

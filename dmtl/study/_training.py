@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, cast
 
 from dmtl.algorithms._auto.networks._median_pull import ADAM_STEP, MedianPull
 from dmtl.algorithms._auto.networks._validated_pull import ValidatedPull
-from dmtl.algorithms.common.solvers import Accelerated, is_accelerated
+from dmtl.algorithms.common.solvers import Accelerated, is_accelerated, takes_proximal_steps
 from dmtl.algorithms.coupled.local import Local, is_plain_local
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.local_steps.outer import InnerOuter
@@ -138,7 +138,8 @@ def _solves_locally(method: Any, state: Any, task: Task) -> bool:
         has_solution = isinstance(task, Solved) and task.solution is not None
         return bool(method.best or (is_plain_local(method) and method.step_size is None and has_solution))
     if isinstance(method, Accelerated):
-        return is_accelerated(method) and getattr(state, "ahead", ()) is not None
+        has_momentum = is_accelerated(method) and getattr(state, "ahead", ()) is not None
+        return has_momentum or takes_proximal_steps(method, task)
     return any(_is_method(method, path) for path in _INNER_SOLVES)
 
 

@@ -10,6 +10,7 @@ from dmtl.core._convergence import Convergence
 from dmtl.core._decision import METHOD, Circumstances, Decision, Notice
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import unknown
+from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Method, S, Task, Vec, View
 
 __all__ = [
@@ -22,6 +23,7 @@ __all__ = [
     "check_solver",
     "is_accelerated",
     "is_asynchronous",
+    "takes_proximal_steps",
 ]
 
 SOLVER = METHOD + "solver"
@@ -150,6 +152,12 @@ def allows_fast_solver(method: Method) -> bool:
 def is_accelerated(method: Method) -> bool:
     """Return whether the settings of a method ask for a solver that is faster than gradient steps."""
     return isinstance(method, Accelerable) and method.accelerated
+
+
+def takes_proximal_steps(method: Method, task: Task) -> bool:
+    """Return whether a method has solver=proximal, and the task has the closed form that this solver needs."""
+    is_asked = getattr(method, "solver", "") == "proximal" and method.step_size is None
+    return is_asked and isinstance(task, Proximable) and task.direct_prox
 
 
 def is_asynchronous(method: Method) -> bool:

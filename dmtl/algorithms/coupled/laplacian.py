@@ -5,20 +5,23 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import ceil, sqrt
-from typing import ClassVar, NamedTuple, cast
+from typing import ClassVar, Literal, NamedTuple, cast, get_args
 
 import numpy as np
 
 from dmtl.algorithms.common._momentum import estimate_rate, extrapolate
-from dmtl.algorithms.common.solvers import Accelerable, Accelerated, Solver, check_solver
+from dmtl.algorithms.common.solvers import SOLVER, Accelerable, Accelerated, takes_proximal_steps
 from dmtl.algorithms.coupled._couplings import use_couplings
 from dmtl.core._batched.values import number
-from dmtl.core.errors import ConfigError
+from dmtl.core._decision import Circumstances, Decision, Notice
+from dmtl.core.errors import ConfigError, unknown
 from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Inbox, Mix, Needs, Task, Vec, View
 
 __all__ = ["Laplacian", "State"]
+
+_Solver = Literal["auto", "fast", "gradient", "proximal"]
 
 _STIFF = 100
 """L / rho from which on a proximal map by iteration pays: it costs some 40 gradients, and saves 9 rounds of 10"""
@@ -50,9 +53,14 @@ class Laplacian(Accelerated[State], Accelerable):
     The pull p_k is computed as strength c_k (x_k - mix_k), where c_k is the largest edge weight of the rank, and mix_k
     the average with the weights w_kl a_kl / c_k. A screen takes the place of that average.
 
-    The plain form runs with solver=gradient or a step size, for tasks without a proximal map, and wherever messages may
-    be false, late, lost or inexact. Otherwise a rank sends an extrapolated model z_k, and takes an accelerated proximal
-    gradient step with the loss as the proximal part:
+    With solver=proximal, which --screen auto chooses for least squares, a rank solves its local problem instead:
+        x_k+ = argmin_x f_k(x) + strength c_k / 2 |x - mix_k|^2
+    That has the same fixed points, and no momentum that could amplify a false message. It needs a closed form, so other
+    losses, sparse rows and l2=auto keep the gradient step.
+
+    The plain form runs with solver=gradient or a step size, for tasks without a proximal map, and by default wherever
+    messages may be false, late, lost or inexact. Otherwise a rank sends an extrapolated model z_k, and takes an
+    accelerated proximal gradient step with the loss as the proximal part:
         p_k = strength sum_l w_kl a_kl (z_k - z_l)
         rho_k = 2 strength sum_l w_kl a_kl
         x_k+ = argmin_x f_k(x) + rho_k / 2 |x - z_k + p_k / rho_k|^2
@@ -84,14 +92,15 @@ class Laplacian(Accelerated[State], Accelerable):
     """weight of the regulariser that couples neighbours, a number of at least 0: none makes their models equal"""
     step_size: Schedule | None = None
     """mu; default: 1 / (L + 2 strength c), L the Lipschitz constant of the task's gradient"""
-    solver: Solver = "auto"
-    """fast: with a momentum, where tasks and run allow it; gradient: plain gradient steps; auto: fast"""
+    solver: _Solver = "auto"  # type: ignore[assignment]
+    """fast: with a momentum, where that is safe; proximal: local solves; gradient: gradient steps; auto: by the run"""
 
     needs: ClassVar[Needs] = Needs.UNDIRECTED
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'laplacian' step_size")
-        check_solver("laplacian", self.solver)
+        if self.solver not in get_args(_Solver):
+            raise unknown("solver of 'laplacian'", self.solver, get_args(_Solver))
         if not self.strength >= 0:
             raise ConfigError(f"'laplacian' has strength={self.strength}. It must be at least 0.")
 
@@ -99,6 +108,16 @@ class Laplacian(Accelerated[State], Accelerable):
     def accelerated(self) -> bool:
         """Whether it takes a momentum where it can."""
         return self.solver == "fast" and self.step_size is None
+
+    def _decide_solver(self, run: Circumstances) -> Decision:
+        is_wanted = self.solver == "proximal" or run.prefers_local_solves
+        if not is_wanted or run.needs_gradients or self.step_size is not None:
+            return Accelerable._decide_solver(self, run)
+        reason = (
+            f"{run.name!r} takes solver=proximal: a rank solves its local problem where that has a closed form, "
+            "without the momentum that is unsafe with a screen."
+        )
+        return Decision(SOLVER, "proximal", reason, Notice.CHECK if self.solver == "proximal" else Notice.LOG)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``."""
@@ -115,6 +134,10 @@ class Laplacian(Accelerated[State], Accelerable):
         if self.accelerated and state.ahead is not None:
             z = state.ahead
             return self._with_momentum(x, z, strength * (z - mix()), task, view)
+        if self.solver == "proximal" and takes_proximal_steps(self, task):
+            centre = mix()
+            prox = cast(Proximable, task).prox
+            return State(prox(centre, strength) if self.strength else prox(x, _LOOSE))
         mu = step_size(self.step_size, view.round, task, 2 * strength)
         return State(x - mu * (task.grad(x, view.batch()) + strength * (x - mix())))
 

@@ -86,6 +86,9 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
     rest is within sum_s cap a_ts / mu of that of f_t + strength delta/2 |w|^2, for all messages. With
     a cap there is no certificate.
 
+    The ridge strength delta pulls every model towards 0, with or without a screen. Where features vary little within a
+    task, the default can make the models much worse than learning alone. Give delta=0 there.
+
     Message: w_t, f = 1.
     Smith, Chiang, Sanjabi and Talwalkar, "Federated multi-task learning", NIPS 2017; Jaggi et al., "Communication-
     efficient distributed dual coordinate ascent", NIPS 2014 (local dual solvers); Bertsekas and Tsitsiklis, "Parallel

@@ -42,6 +42,8 @@ JUDGING_SCREEN = "gate-cap-anchor"
 _BUDGETED = ("cs-plus", "gts", "trimmed-mean")
 _EQUAL_PARTITIONS = ("iid", "quantity-skew")
 _LOSSES_OF_NUMBERS = ("least-squares", "poisson", "negative-binomial")
+_LOOSE_TIE = 0.01
+"""The tie for 'laplacian'. The default would keep it from learning along directions in which the rows vary little."""
 _ASSUMED_SHARE = 0.2
 """The share of a rank's neighbours that a budget is set to withstand."""
 
@@ -75,6 +77,10 @@ class DefenceRules:
     """Whether ``auto`` avoids screens with an anchor where the messages are not models."""
     honours_held_out = True
     """Whether a stated ``held_out=0`` rules out the choices that need held-out rows."""
+    solves_locally = True
+    """Whether ``auto`` lets a method solve its local problem in each round."""
+    fixes_tuned_length = True
+    """Whether a run with ``auto`` and ``--tune`` has a fixed length, as one without ``--tune`` has."""
 
     def have_different_tasks(self, config: Config, has_natural_tasks: bool) -> bool:
         """Return whether the ranks are best served by different models. ``config`` has its partition filled in."""
@@ -118,7 +124,8 @@ class DefenceRules:
     def choose_outright(self, config: Config) -> Spec | None:
         """Return the screen of a run for which no others need to be tried, or None."""
         if config.personalise:
-            return {"name": "anchored-median"}
+            is_loose = self.solves_locally and config.algorithm["name"] == "laplacian"
+            return {"name": "anchored-median", "tie": _LOOSE_TIE} if is_loose else {"name": "anchored-median"}
         if config.test_set == "common" and _differ_in_rows(config):
             return {"name": "geometric-median"}  # A median of each parameter loses the classes that few ranks have.
         return None

@@ -11,6 +11,7 @@ from dmtl.core.types import Method
 from dmtl.experiment._checked_run import Plan, settings_of, tasks_of, vary, with_settings
 from dmtl.experiment._decisions import Settings
 from dmtl.experiment._defence.auto_screen import (
+    JUDGING_SCREEN,
     Judging,
     assess_judging,
     is_auto,
@@ -23,6 +24,9 @@ from dmtl.experiment.specs import Spec
 __all__ = [
     "decide_screen",
 ]
+
+_ANCHOR_STEPS = 10
+"""The gradient steps in a round by which the anchor of 'gate-cap-anchor' follows a method that solves locally."""
 
 
 def decide_screen(
@@ -69,8 +73,12 @@ def _try_candidates(
             ability = assess_judging(plan.algorithm, plan.screen, tasks_of(plan), plan.byzantine)
             if ability is Judging.IMPOSSIBLE or (ability is Judging.COSTLY and method._screen_for_few_rows):
                 return _try_candidates(settings, method, situation, ability, complete_plan)
+        screen = candidate
+        if candidate["name"] == JUDGING_SCREEN and plan.config.algorithm.get("solver") == "proximal":
+            screen = {**candidate, "steps": _ANCHOR_STEPS}
+            plan = complete_plan(settings.spell_out(screen=[*config.screen[:-1], screen]))
         guarantee = assess_guarantee(plan)
-        outcome = (candidate, plan, guarantee)
+        outcome = (screen, plan, guarantee)
         if situation.hides_attackers and plan.byzantine:  # The choice is that of the same run without its attackers.
             guarantee = assess_guarantee(vary(plan, byzantine={}))
         if guarantee.bound:
@@ -92,7 +100,8 @@ def _add_guarantee(plan: Plan, guarantee: Guarantee, advice: str) -> Plan:
 
 
 def _explain(screen: Spec, guarantee: Guarantee) -> str:
-    name = f"{screen['name']}:b={screen['b']}" if "b" in screen else screen["name"]
+    options = ",".join(f"{key}={value}" for key, value in screen.items() if key != "name")
+    name = f"{screen['name']}:{options}" if options else screen["name"]
     if guarantee.bound:
         return f"--screen auto chose {name}: {guarantee.bound}."
     return f"--screen auto chose {name}, without a guarantee: {guarantee.weakness}."

@@ -31,6 +31,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl._inputs.kinds import Kind, mark
+from dmtl.algorithms.common.solvers import takes_proximal_steps
 from dmtl.core._claim import UNHEARD, Claim, Evidence, ForceLimit
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Needs, Vec
@@ -231,6 +232,7 @@ def _gather_resistance(plan: Plan) -> list[tuple[bool, bool]]:
         task = tasks.get(rank)
         has_bounded_gradient = isinstance(task, LogisticTask | SoftmaxTask)
         is_determined = isinstance(task, Smooth) and task.smoothness <= CONDITION * task.strong_convexity
+        is_determined &= not takes_proximal_steps(plan.method, task)  # The limit was measured for gradient steps.
         return [np.array([has_bounded_gradient, is_determined], np.float64)]
 
     return [(bool(answer[0] == 1), bool(answer[1] == 1)) for (answer,) in tasks.allgather("resistance", assess)]

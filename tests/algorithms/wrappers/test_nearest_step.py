@@ -7,8 +7,10 @@ import dmtl
 from dmtl.algorithms._auto.alone import fit_once, learn_alone
 from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
+from dmtl.data import Dataset
 from dmtl.screens import AnchoredMedian
 from dmtl.study.runs import run_once
+from dmtl.tasks import LeastSquares
 from tests.algorithms.wrappers.test_personalised import LOSSES, make_tasks
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -62,12 +64,33 @@ def test_no_messages_move_a_model_beyond_its_stake(kind, count):
 
 
 @pytest.mark.parametrize("kind", LOSSES)
-def test_a_neighbour_that_echoes_the_local_model_is_left_out(kind):
+def test_a_neighbour_whose_first_or_last_model_echoes_the_local_one_is_left_out(kind):
     task = make_tasks(kind)[0]
-    (local,) = fit_once([task], {})
-    last = np.random.default_rng(0).normal(size=(3, task.dim))
-    echoes = np.tile(local.model, (3, 1))
-    np.testing.assert_array_equal(personalise_by_groups(task, local, echoes, last, 10), local.model)
+    own = OwnRows(task, *fit_once([task], {}))
+    first, last = 3 * np.random.default_rng(0).normal(size=(2, 5, task.dim))
+    first[0] = own.local.model
+    last[1] = own.local.model
+    is_echo = personalise_by_groups.find_echoes(own, *map(own.geometry.get_slopes, (first, last)))
+    assert is_echo.tolist() == [True, True, False, False, False]
+
+
+def test_a_small_site_takes_precise_neighbours_neither_for_echoes_nor_for_copies():
+    rng = np.random.default_rng(0)
+    ratios = []
+    for _ in range(20):
+        slopes = rng.normal(size=10)
+        features = rng.normal(size=(6, 10))
+        targets = rng.normal(features @ slopes, 0.3)
+        task = LeastSquares(bias=False).build(Dataset(features, targets, *(features[:0], targets[:0]) * 2))
+        (local,) = fit_once([task], {})
+        model = personalise_by_groups(task, local, *rng.normal(slopes, 0.03, (2, 6, 10)), 15)
+        ratios.append(np.linalg.norm(model - slopes) / np.linalg.norm(local.model - slopes))
+    assert np.mean(ratios) < 0.4
+
+
+def test_one_honest_round_does_not_make_an_attack_worse_than_learning_alone():
+    sparse = {"data": "synthetic:rows=20", "ranks": 20, "topology": "random-regular:d=6", "algorithm": "laplacian"}
+    assert compare_with_alone(**sparse, byzantine="20%", attack="sleeper:t0=1,inner=push") < 1
 
 
 @pytest.mark.parametrize("method", ["diffusion", "pdmm"])

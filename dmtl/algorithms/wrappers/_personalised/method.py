@@ -12,7 +12,7 @@ import numpy as np
 
 from dmtl.algorithms._auto.alone import LocalFit, LocalFits, fit_once
 from dmtl.algorithms.wrappers._personalised.last_step import personalise
-from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
+from dmtl.algorithms.wrappers._personalised.nearest_step import GroupStep, personalise_by_groups
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.values import count_nodes, each, from_batch
 from dmtl.core.likelihood import Likelihood
@@ -75,6 +75,8 @@ class Personalised(Wrapped[State]):
     """Whether the rank ends with the method's model."""
     reads_models: bool = True
     """Whether the messages stand for models. Otherwise the last step has only the method's own model."""
+    group_step: GroupStep = personalise_by_groups
+    """The last step if the ranks start alone."""
 
     def __repr__(self) -> str:
         return repr(self.inner)
@@ -151,7 +153,7 @@ class Personalised(Wrapped[State]):
         if state.sends_models and state.first_models is not None:
             first = state.first_models[state.is_heard].astype(np.float64)
             last = state.models[state.is_heard].astype(np.float64)
-            return personalise_by_groups(task._train_on_all(), local, first, last, self.ranks).astype(state.x.dtype)
+            return self.group_step(task._train_on_all(), local, first, last, self.ranks).astype(state.x.dtype)
         # Without models of others, that of the method takes their place. It gets the small stake of a ring.
         models = state.models[state.is_heard] if state.sends_models else np.array([state.x, state.x])
         return personalise(task._train_on_all(), local, models.astype(np.float64), self.ranks).astype(state.x.dtype)

@@ -4,11 +4,13 @@ Theory of operation
 -------------------
 An honest neighbour's first model has not seen this rank's rows, so these rows can judge it without an echo.
 
-1. A first model that fits the rows about as well as the rank's own model is an echo, and its sender is left out.
+1. A model that fits the rows about as well as the rank's own, and far better than those of most neighbours, is an
+   echo. Its sender is left out, whether that was its first model or its last. Both conditions are needed, because with
+   few rows the true slopes fit better than the shrunk local ones.
 2. Each neighbour stands for a group: itself and those whose first models point in a similar direction. The rows
    compare the groups by the evidence for their mean, which gives each neighbour a weight.
-3. There are three centres. The group's first models show a cluster that the rounds may have blurred. Its last models
-   have also learnt from remoter ranks. The last models of all neighbours serve where few rows cannot select a group.
+3. There are two centres. The group's first models show a cluster that the rounds may have blurred. The last models
+   of all neighbours have also learnt from remoter ranks. They ignore the weights, which one honest round could earn.
 4. Each centre is the mean of a prior whose width the rows choose. The posterior means and the best local model are
    averaged by their evidence, and the level is weighed against that of the neighbours.
 5. The move from the local model is cut at less than the estimated error of that model.
@@ -22,6 +24,7 @@ guarantee rests on point 5 alone, and holds for all messages and any number of a
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
@@ -29,15 +32,29 @@ import numpy as np
 from dmtl._mixed.evidence import normalise
 from dmtl.algorithms._auto.alone import LocalFit
 from dmtl.algorithms._relay.limit import limit_move
-from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows, examine_own_rows
+from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows, compute_median, examine_own_rows
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Posterior
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Block, Mask, Mat, Vec
 
-__all__ = ["personalise_by_groups"]
+__all__ = [
+    "GroupStep",
+    "Neighbours",
+    "average_with_clipping",
+    "compute_echo_limit",
+    "compute_misfits",
+    "fit_related",
+    "personalise_by_groups",
+    "sharpen",
+    "weigh_groups",
+]
 
 _ECHO_MARGIN = 0.2
 """An echo has a loss within this share of the way from the local model's training loss to its loss on new rows."""
+_ECHO_SHARE = 0.5
+"""An echo also has at most this share of the median loss of the neighbours' models."""
+_CENTRE_PRIOR = np.array([1 / 3, 2 / 3])
+"""The prior probabilities of the centres of the first and of the last models."""
 _FACTORS = np.array([1.0, 1.4])
 """A task's slopes may be a multiple of a centre, because its neighbours have shrunk their models."""
 _DEVIATION = 0.3
@@ -51,7 +68,7 @@ _RISKED = 0.5
 _CLIPPING_STEPS = 3
 
 
-class _Neighbours(NamedTuple):
+class Neighbours(NamedTuple):
     """What a rank has heard, with slopes that are no longer than its targets allow."""
 
     first_slopes: Block
@@ -66,73 +83,94 @@ class _Neighbours(NamedTuple):
     """That of the rank's rows in these models."""
 
 
-@np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
-def personalise_by_groups(task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat, ranks: int) -> Vec:
-    """Return the rank's model (d,), from the finite first and last models (k, d) of its neighbours among ``ranks``."""
-    own = examine_own_rows(task, local, len(last_models))
-    if own is None:
-        return local.model
-    geometry = own.geometry
-    last_models = own.centre_classes(last_models)
-    first_slopes = geometry.get_slopes(own.centre_classes(first_models))
-    is_echo = _find_echoes(own, first_slopes)
-    first_slopes, plausibilities = geometry.shorten(first_slopes, own.target_variance)
-    last_slopes, _ = geometry.shorten(geometry.get_slopes(last_models), own.target_variance)
-    leverage = own.estimate_leverage(len(last_models), ranks)
-    neighbours = _Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage)
+@dataclass(frozen=True)
+class GroupStep:
+    """The step described above. ``legacy._group_step`` overrides some parts of it for stored runs."""
 
-    bold = _learn_from(own, neighbours, ~is_echo)
-    if is_echo.mean() >= _EXPECTED_ATTACKERS:
-        return bold
-    cautious = _learn_from(own, neighbours, ~is_echo & ~_find_suspects(own, neighbours, bold, is_echo))
-    return limit_move(cautious, bold, _RISKED * geometry.measure(cautious - local.model), geometry.measure)
+    @np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
+    def __call__(self, task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat, ranks: int) -> Vec:
+        """Return the rank's model (d,), from its neighbours' finite first and last models (k, d) among ``ranks``."""
+        own = examine_own_rows(task, local, len(last_models))
+        if own is None:
+            return local.model
+        geometry = own.geometry
+        last_models = own.centre_classes(last_models)
+        first_slopes = geometry.get_slopes(own.centre_classes(first_models))
+        last_slopes = geometry.get_slopes(last_models)
+        is_echo = self.find_echoes(own, first_slopes, last_slopes)
+        first_slopes, plausibilities = geometry.shorten(first_slopes, own.target_variance)
+        last_slopes, _ = geometry.shorten(last_slopes, own.target_variance)
+        leverage = own.estimate_leverage(len(last_models), ranks)
+        neighbours = Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage)
+
+        bold = self.learn_from(own, neighbours, ~is_echo)
+        if is_echo.mean() >= _EXPECTED_ATTACKERS:
+            return bold
+        cautious = self.learn_from(own, neighbours, ~is_echo & ~self._find_suspects(own, neighbours, bold, is_echo))
+        return limit_move(cautious, bold, _RISKED * geometry.measure(cautious - local.model), geometry.measure)
+
+    def find_echoes(self, own: OwnRows, first_slopes: Block, last_slopes: Block) -> Mask:
+        """Mark the neighbours whose first or last slopes (k, p, c) fit the rank's rows too well."""
+        misfits = np.array([compute_misfits(own, first_slopes), compute_misfits(own, last_slopes)])
+        # The upper median is that of an honest neighbour even if half of them are echoes.
+        usual_misfits = np.sort(misfits)[:, [len(first_slopes) // 2]]
+        is_echo = misfits <= np.fmin(compute_echo_limit(own), _ECHO_SHARE * usual_misfits)
+        has_echoed: Mask = is_echo[0] | is_echo[1]
+        return has_echoed
+
+    def learn_from(self, own: OwnRows, neighbours: Neighbours, is_used: Mask) -> Vec:
+        """Return the model (d,) that follows from the slopes of some neighbours."""
+        if not is_used.any():
+            return own.local.model
+        first_slopes = neighbours.first_slopes[is_used]
+        equal_weights = neighbours.plausibilities[is_used] / neighbours.plausibilities[is_used].sum()
+        group_weights, selection_cost = weigh_groups(own, first_slopes, equal_weights)
+        slopes = np.array([first_slopes, neighbours.last_slopes[is_used]])
+        centres = average_with_clipping(own, slopes, np.array([group_weights, equal_weights]))
+        centres[1:] -= own.estimate_echoes(centres[1:], neighbours.leverage)
+        related = sharpen(own, fit_related(own, centres, _CENTRE_PRIOR * np.exp([-selection_cost, 0])))
+        # Averaging k models that are as good as the local one would remove the share k / (k + 1) of its error.
+        stake = len(first_slopes) / (len(first_slopes) + 1)
+        return own.conclude(related, unrelated=0.5, models=neighbours.last_models, stake=stake, ties_level=True)
+
+    def estimate_spread(self, own: OwnRows, slopes: Vec, distances: Vec) -> float:
+        """Return the usual squared distance of independent models from whitened ``slopes``, given those observed.
+
+        It is about the rank's uncertainty. It is less if the models are much shrunk, or stem from larger sites.
+        """
+        return float(min(own.alone.uncertainty, slopes @ slopes, float(compute_median(distances))))
+
+    def _find_suspects(self, own: OwnRows, neighbours: Neighbours, model: Vec, is_echo: Mask) -> Mask:
+        """Mark the neighbour that pulls hardest towards ``model`` and is no echo, and those that have copied it."""
+        geometry = own.geometry
+        direction = geometry.whiten(geometry.get_slopes(model - own.local.model))
+        first = geometry.whiten(neighbours.first_slopes)
+        pulls = np.maximum(first @ direction, geometry.whiten(neighbours.last_slopes) @ direction)
+        boldest = np.where(is_echo, -np.inf, pulls).argmax()
+        distances = np.square(first - first[boldest]).sum(axis=1)
+        is_suspect: Mask = distances <= _COPY * self.estimate_spread(own, first[boldest], distances)
+        return is_suspect
 
 
-def _learn_from(own: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
-    """Return the model (d,) that follows from the slopes of some neighbours."""
-    if not is_used.any():
-        return own.local.model
-    first_slopes = neighbours.first_slopes[is_used]
-    last_slopes = neighbours.last_slopes[is_used]
-    equal_weights = neighbours.plausibilities[is_used] / neighbours.plausibilities[is_used].sum()
-    group_weights, selection_cost = _weigh_groups(own, first_slopes, equal_weights)
-    slopes = np.array([first_slopes, last_slopes, last_slopes])
-    centres = _average_with_clipping(own, slopes, np.array([group_weights, group_weights, equal_weights]))
-    centres[1:] -= own.estimate_echoes(centres[1:], neighbours.leverage)
-    related = _fit_related(own, centres, np.exp([-selection_cost, -selection_cost, 0]) / len(centres))
-    if not own.task.has_noise:
-        related = _sharpen(own, related)
-    # Averaging k models that are as good as the local one would remove the share k / (k + 1) of its error.
-    used = len(first_slopes)
-    return own.conclude(related, unrelated=0.5, models=neighbours.last_models, stake=used / (used + 1))
+personalise_by_groups = GroupStep()
 
 
-def _find_suspects(own: OwnRows, neighbours: _Neighbours, model: Vec, is_echo: Mask) -> Mask:
-    """Mark the neighbour that pulls hardest towards ``model`` and is no echo, and those that have copied it."""
-    geometry = own.geometry
-    direction = geometry.whiten(geometry.get_slopes(model - own.local.model))
-    first = geometry.whiten(neighbours.first_slopes)
-    pulls = np.maximum(first @ direction, geometry.whiten(neighbours.last_slopes) @ direction)
-    boldest = np.where(is_echo, -np.inf, pulls).argmax()
-    # Independent rows give models that differ by about their uncertainty, or if they are much shrunk, by their length.
-    usual_distance = min(own.alone.uncertainty, first[boldest] @ first[boldest])
-    is_suspect: Mask = np.square(first - first[boldest]).sum(axis=1) <= _COPY * usual_distance
-    return is_suspect
+def compute_misfits(own: OwnRows, slopes: Block) -> Vec:
+    """Return the misfits (k,) of the rank's rows under ``slopes`` (k, p, c), at the level of the local model."""
+    return np.array([own.task.misfit(model) for model in own.add_level(slopes)])
 
 
-def _find_echoes(own: OwnRows, slopes: Block) -> Mask:
-    """Mark the ``slopes`` (k, p, c) that fit the rank's rows too well for models that have not seen them."""
+def compute_echo_limit(own: OwnRows) -> float:
+    """Return the misfit up to which a model fits the rank's rows about as well as the local one."""
     task = own.task
     training_misfit = task.misfit(own.local.model)
     total_weight = task.training_rows * task._mean_weight()
     # The evidence of classes and counts is the probability of predicting each row from the earlier ones.
     new_misfit = own.error * total_weight / 2 if task.has_noise else -own.alone.log_evidence
-    misfits = np.array([task.misfit(model) for model in own.add_level(slopes)])
-    is_echo: Mask = misfits <= training_misfit + _ECHO_MARGIN * (new_misfit - training_misfit)
-    return is_echo
+    return training_misfit + _ECHO_MARGIN * (new_misfit - training_misfit)
 
 
-def _weigh_groups(own: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
+def weigh_groups(own: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
     """Return the weights (k,) of the neighbours' ``slopes`` (k, p, c), and the log evidence that this choice costs."""
     memberships = np.maximum(own.geometry.compute_cosines(slopes), 0) ** 2
     np.fill_diagonal(memberships, 1)
@@ -147,7 +185,7 @@ def _weigh_groups(own: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
     return shares @ memberships, float(divergence)
 
 
-def _average_with_clipping(own: OwnRows, slopes: Block, weights: Mat) -> Block:
+def average_with_clipping(own: OwnRows, slopes: Block, weights: Mat) -> Block:
     """Return means (a, p, c) of ``slopes`` (a, k, p, c) by ``weights`` (a, k); none pulls harder than the median."""
     whitened = own.geometry.whiten(slopes)
     sets = np.arange(len(slopes))[:, None]
@@ -165,17 +203,17 @@ def _average_with_clipping(own: OwnRows, slopes: Block, weights: Mat) -> Block:
     return centres
 
 
-def _fit_related(own: OwnRows, centres: Block, prior: Vec) -> Posterior:
+def fit_related(own: OwnRows, centres: Block, prior: Vec) -> Posterior:
     """Return the posterior of a task whose slopes lie near one of the ``centres`` (a, p, c)."""
     means = np.concatenate([factor * centres for factor in _FACTORS])
     mean_prior = np.concatenate([prior / len(_FACTORS)] * len(_FACTORS))
     return own.around_local.average(means, mean_prior[:, None] * _weigh_deviations(own, means))
 
 
-def _sharpen(own: OwnRows, related: Posterior) -> Posterior:
+def sharpen(own: OwnRows, related: Posterior) -> Posterior:
     """Add what the local model has beyond the mode of a ridge, as far as the neighbours leave the task uncertain.
 
-    Where classes are nearly separable, the mode of a posterior is much vaguer than the best model.
+    Where classes are nearly separable or few features matter, that mode is much vaguer than the best model.
     """
     remaining_share = np.fmin(related.uncertainty / own.alone.uncertainty, 1.0)
     return related._replace(model=related.model + remaining_share * (own.local.model - own.alone.model))

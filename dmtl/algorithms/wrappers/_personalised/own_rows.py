@@ -16,7 +16,7 @@ from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Block, Mat, Vec
 
-__all__ = ["OwnRows", "examine_own_rows"]
+__all__ = ["OwnRows", "compute_median", "examine_own_rows"]
 
 _ECHO = 0.25
 _ECHO_GROWTH = 6.0
@@ -90,12 +90,19 @@ class OwnRows:
         return Quadratic(self.task, self.geometry, np.zeros(self.task.dim))
 
     def conclude(
-        self, related: Posterior, unrelated: float, models: Mat, stake: float, sparse_gain: float = 0.0
+        self,
+        related: Posterior,
+        unrelated: float,
+        models: Mat,
+        stake: float,
+        sparse_gain: float = 0.0,
+        ties_level: bool = False,
     ) -> Vec:
         """Average the local model and that of a ``related`` task by their evidence, and limit the move.
 
         ``unrelated`` is the prior probability of learning alone, and ``models`` (k, d) give the neighbours' level. The
         squared move is at most the ``stake`` times ``error``. ``sparse_gain`` is added to ``LocalFit.log_gain``.
+        With ``ties_level``, a task of numbers shares its level only as far as its slopes are related.
         """
         task = self.task
         geometry = self.geometry
@@ -105,20 +112,20 @@ class OwnRows:
         (shares,), _ = normalise(log_prior + np.array([alone_evidence, related.log_evidence]))
         model = local_model + shares[1] * (related.model - local_model)
         if task.intercepts:
-            offset = _compute_median(geometry.compute_levels(models)) - geometry.compute_levels(model)
+            offset = compute_median(geometry.compute_levels(models)) - geometry.compute_levels(model)
             noise_var = self.error if self._lacks_residuals else shares @ [self.alone.noise_var, related.noise_var]
             around_model = self.around_local if task.has_noise else Quadratic(task, geometry, model)
             # Rows of classes and counts have other levels under other slopes, so only a related task shares its level.
-            sharing = 1.0 if task.has_noise else shares[1]
+            sharing = 1.0 if task.has_noise and not ties_level else shares[1]
             model[-task.intercepts :] += sharing * around_model.share_level(offset, noise_var)
         limited = limit_move(local_model, model, stake * self.error, geometry.measure)
         return limited if np.isfinite(limited).all() else local_model
 
 
-def _compute_median(levels: Mat) -> Vec:
-    """Return the median (c,) of ``levels`` (k, c); for so few numbers, ``np.median`` takes several times as long."""
-    ascending = np.sort(levels, axis=0)
-    median: Vec = (ascending[(len(levels) - 1) // 2] + ascending[len(levels) // 2]) / 2
+def compute_median(values: Mat) -> Vec:
+    """Return the median of ``values`` (k, ...); for so few numbers, ``np.median`` takes several times as long."""
+    ascending = np.sort(values, axis=0)
+    median: Vec = (ascending[(len(values) - 1) // 2] + ascending[len(values) // 2]) / 2
     return median
 
 
