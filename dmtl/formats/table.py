@@ -163,6 +163,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "algorithm shared-subspace": {"settles": False},
     },
     10: {
+        "algorithm empirical-bayes": {"hedged": False},
         **{f"task {name}": {"limited": False} for name in ("poisson", "negative-binomial")},
     },
 }
@@ -180,6 +181,9 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     ),
     8: (),
     9: (),
-    10: (),
+    10: (
+        "*.alone_log_gain",
+        "*.alone_dof",
+    ),
 }
 """format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""

@@ -82,7 +82,7 @@ class Quadratic(Smooth, Proximable, Curved, Dual, Weighted, Likelihood):
     def expansion(self, w):
         return Expansion(self.grad(w), self.hessian, np.ones((1, 1)))
 
-    def _observations(self):
+    def _observations(self, keeps_sparse=False):
         # Repeated rows show that there is no noise, so that the evidence chooses no ridge.
         x = np.tile(np.linalg.cholesky(self.hessian).T / 2, (4, 1))
         return Observations("gaussian", x, x @ self.b, np.ones(len(x)), np.zeros(len(x)))

@@ -17,10 +17,21 @@ from dmtl.core.types import Task, Vec
 if TYPE_CHECKING:
     from dmtl._mixed.own_task import OwnTask
 
-__all__ = ["AUTO_PARAMETERS", "LocalFit", "LocalFits", "complete_baselines", "fit_once", "learn_alone"]
+__all__ = [
+    "AUTO_PARAMETERS",
+    "MOST_FEATURES",
+    "LocalFit",
+    "LocalFits",
+    "complete_baselines",
+    "fit_alone",
+    "fit_once",
+    "learn_alone",
+]
 
 AUTO_PARAMETERS = 400
 """Tasks with more free parameters get the method for wide tasks, and not the mixed model."""
+MOST_FEATURES = 4000
+"""The method for wide tasks decomposes a matrix of all pairs of features, or of rows."""
 
 
 class LocalFit(NamedTuple):
@@ -40,17 +51,18 @@ LocalFits = dict[int, tuple[Task, LocalFit]]
 def fit_once(tasks: Sequence[Task], known: LocalFits) -> list[LocalFit]:
     """Return the fit of each task to its training and held-out rows, and add the new ones to those that are known."""
     if new_tasks := [task for task in tasks if id(task) not in known]:
-        fits = _fit_alone([cast(Likelihood, task)._train_on_all() for task in new_tasks])
+        fits = fit_alone([cast(Likelihood, task)._train_on_all() for task in new_tasks])
         known.update({id(task): (task, fit) for task, fit in zip(new_tasks, fits, strict=True)})
     return [known[id(task)][1] for task in tasks]
 
 
 def learn_alone(tasks: Sequence[Task]) -> list[Vec]:
     """Return the model of each task. They have one loss and one width, and none affects the model of another."""
-    return [fit.model for fit in _fit_alone(tasks)]
+    return [fit.model for fit in fit_alone(tasks)]
 
 
-def _fit_alone(tasks: Sequence[Task]) -> list[LocalFit]:
+def fit_alone(tasks: Sequence[Task]) -> list[LocalFit]:
+    """Return the fit of each task to its training rows."""
     rows = tasks[0]._observations(keeps_sparse=True) if isinstance(tasks[0], Likelihood) else None
     if rows is None:
         raise CompatibilityError(
@@ -76,7 +88,6 @@ def _fit_alone(tasks: Sequence[Task]) -> list[LocalFit]:
 
 def _learn_wide(task: Likelihood, design: Design) -> LocalFit:
     from dmtl.algorithms._auto.wide._judging import Judge  # It loads much of scipy.
-    from dmtl.algorithms._auto.wide.empirical_bayes import MOST_FEATURES
 
     if min(task.training_rows, design.features - design.has_intercept) > MOST_FEATURES:
         raise CompatibilityError(

@@ -64,6 +64,8 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
                 obstacle += f". It needs an honest majority, because {obstacle_to_seals}"
             else:
                 plan = plan_empirical_bayes(replace(fallback, sealed=True), draft)
+        else:
+            plan = draft.assemble(replace(fallback, hedged=False))
     if auto.step_size is not None:
         raise ConfigError(
             f"'auto' has step_size={auto.step_size}, which is for neural networks, and this model is linear. "

@@ -120,3 +120,4 @@ class Auto(EmpiricalBayes):
     """as for 'median-pull'; default for neural networks: the ranks vote for one from 0.001 to 0.015"""
 
     sealed: ClassVar[bool] = False  # type: ignore[misc]  # No setting: the planner chooses it.
+    hedged: ClassVar[bool] = True  # type: ignore[misc]

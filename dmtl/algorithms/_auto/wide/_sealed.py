@@ -78,7 +78,10 @@ class Sealed(Algorithm[State]):
     @classmethod
     def for_task(cls, method: EmpiricalBayes, seals: Seals, task: Task, shares_rows: bool) -> Sealed:
         """Return the algorithm with the settings of ``method`` for tasks of this size."""
-        primal_dual = EmpiricalBayes(method.directions, method.folds, trust_majority=method.trust_majority)
+        # The judge of the records weighs the primal-dual result against learning alone, so it needs no second hedge.
+        primal_dual = EmpiricalBayes(
+            method.directions, method.folds, trust_majority=method.trust_majority, hedged=False
+        )
         return cls(primal_dual, seals, has_primal_dual=count_features(task) <= NARROW, shares_rows=shares_rows)
 
     def message_shape(self, task: Task) -> tuple[int, int]:

@@ -8,6 +8,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl.algorithms._auto.alone import MOST_FEATURES
 from dmtl.algorithms._auto.wide._common_part import (
     Frame,
     add_information,
@@ -16,6 +17,7 @@ from dmtl.algorithms._auto.wide._common_part import (
     dual_step,
     primal_step,
 )
+from dmtl.algorithms._auto.wide._hedging import choose_share, count_dof, fit_baseline
 from dmtl.algorithms._auto.wide._numbers import exp, log
 from dmtl.algorithms._auto.wide._posterior import (
     Posterior,
@@ -41,7 +43,7 @@ from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import NETWORK, Purpose, stream
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
 
-__all__ = ["EmpiricalBayes", "State", "compute_log_bayes_factor", "count_features"]
+__all__ = ["MOST_FEATURES", "EmpiricalBayes", "State", "compute_log_bayes_factor", "count_features"]
 
 ROUNDS = 60
 STAGE = 5
@@ -52,8 +54,8 @@ START = 0.3
 """initial length of a direction, in lengths of a task's weights: short directions converge sooner"""
 LOUDEST = 10.0
 """largest factor between the typical noise variance and a rank's own: more would drown its rows, less interpolate"""
-MOST_FEATURES = 4000
-"""A rank keeps a matrix of all pairs of features, and decomposes it in each stage."""
+LARGEST_MEAN_SCALE = 1.2
+"""Honest ranks rarely agree on a larger factor of the mean, which would magnify what attackers have done to it."""
 _ROUNDING = 1e-28
 """share of the squared targets that rounding leaves of equal ones"""
 
@@ -85,6 +87,10 @@ class State(NamedTuple):
     """(8,) its first vote, from its own rows alone"""
     cooperation: float
     """posterior probability that the task is like the others"""
+    alone_log_gain: float = 0.0
+    """by how much the log evidence of the local baseline exceeds that of a ridge"""
+    alone_dof: float = 0.0
+    """the degrees of freedom of the local baseline"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,8 +106,9 @@ class EmpiricalBayes(Algorithm[State]):
     given multiplies it.
     The common part has F copies, and rank k adds its rows to all but copy k mod F. So it can judge that copy by its
     rows as if they were held out. Every five rounds it averages the posterior means of 45 priors around the agreed one,
-    and the local baseline of l2=auto, by their evidence. That is its model. The posterior means of log a, log beta and
-    kappa are its votes, which ranks gossip by a clipped mean around the median, in the first 60 rounds.
+    by their evidence. Its model starts as that of local:best=true, and moves towards this average as far as both the
+    evidence and the exact loss of its rows allow. The posterior means of log a, log beta and kappa are its votes, which
+    ranks gossip by a clipped mean around the median, in the first 60 rounds.
 
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,000 features; their l2
     and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,
@@ -137,6 +144,8 @@ class EmpiricalBayes(Algorithm[State]):
     """whether ranks also relay sealed records, which their own rows judge"""
     trust_majority: bool = field(default=True, kw_only=True)
     """with sealed=true, whether the other ranks decide the weights of columns that are constant in a rank's rows"""
+    hedged: bool = field(default=True, kw_only=True)
+    """false is the method of formats 1 to 9, which trusts votes and evidence more; no effect with sealed=true"""
 
     needs: ClassVar[Needs] = Needs.EDGEWISE | Needs.UNDIRECTED | Needs.LIKELIHOOD
     planned_rounds: ClassVar[int] = ROUNDS
@@ -198,8 +207,10 @@ class EmpiricalBayes(Algorithm[State]):
         spectrum = Spectrum.expand(task, local_model, hyper)
         hyper = add_information(hyper, spectrum, hyper.log_weight_var)
         vote = np.array(hyper._replace(log_noise_var=_estimate_log_noise_var(task, local_model, weight_var)))
+        baseline, log_gain = each(fit_baseline, task, local_model) if self.hedged else (local_model, 0.0)
+        has_other_hessian = self.hedged and not task.has_noise
         return State(
-            x=local_model.astype(x0.dtype),
+            x=baseline.astype(x0.dtype),
             round=0,
             common=common,
             ahead=common.astype(x0.dtype),
@@ -209,9 +220,11 @@ class EmpiricalBayes(Algorithm[State]):
             relation=vote,
             spectrum=spectrum,
             frame=Frame.build(spectrum, hyper, neighbours),
-            alone=local_model,
+            alone=baseline,
             own=vote,
             cooperation=0.0,
+            alone_log_gain=log_gain,
+            alone_dof=count_dof(Spectrum.expand(task, baseline, hyper) if has_other_hessian else spectrum),
         )
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -245,12 +258,11 @@ class EmpiricalBayes(Algorithm[State]):
         round_in_stage = state.round % STAGE
         # Voting ends, because the bounded biases of ever more stages would add up without a bound.
         if not round_in_stage and state.round < ROUNDS:
-            agreed = aggregate_votes(state.vote, votes[screen_trust * state.trust >= 0.5])
-            state = _adopt_hyperparameters(state, Hyperparameters(*agreed), task)
+            state = _adopt_hyperparameters(state, _agree(state, votes, screen_trust, self.hedged), task)
         differences[~valid] = 0
         fold = view.rank % self.folds
         state = _update_common_part(state, differences, screen_trust, inbox.age >= 0, task, fold)
-        return _update_posterior(state, task, fold) if round_in_stage == STAGE - 1 else state
+        return _update_posterior(state, task, fold, self.hedged) if round_in_stage == STAGE - 1 else state
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the trust in each neighbour, and the probability that the task is like the others."""
@@ -320,6 +332,18 @@ def _lower_median(values: Vec) -> float:
     return number(np.sort(values)[(len(values) - 1) // 2]) if len(values) else 0.0
 
 
+def _agree(state: State, votes: Mat, screen_trust: Vec, is_hedged: bool) -> Hyperparameters:
+    """Return the hyperparameters of the next stage, from the own vote and the ``votes`` (k, 8) of the neighbours."""
+    is_trusted = screen_trust * state.trust >= 0.5
+    if not is_hedged:
+        return Hyperparameters(*aggregate_votes(state.vote, votes[is_trusted]))
+    # Only a minority may lose its votes for being remote. Otherwise the nearer of two neighbours would vote unopposed.
+    is_accepted = screen_trust >= 0.5
+    is_counted = is_trusted | (is_accepted & (2 * is_trusted.sum() <= is_accepted.sum()))
+    agreed = Hyperparameters(*aggregate_votes(state.vote, votes[is_counted]))
+    return agreed._replace(mean_scale=each(min, agreed.mean_scale, LARGEST_MEAN_SCALE))
+
+
 def _adopt_hyperparameters(state: State, hyper: Hyperparameters, task: Likelihood) -> State:
     """Begin a stage: expand the likelihood at the present model, and convert the duals to the new frame."""
     hyper = each(clip_hyperparameters, hyper, Hyperparameters(*state.own), task.dim, task.has_noise)
@@ -374,17 +398,36 @@ def compute_log_bayes_factor(state: State, task: Likelihood, fold: int) -> tuple
     return posterior, posterior.log_evidence - local_log_evidence
 
 
-def _update_posterior(state: State, task: Likelihood, fold: int) -> State:
+def _hedge(state: State, posterior_model: Vec, cooperation: float, task: Likelihood) -> Vec:
+    """Move from the local baseline towards the posterior, as far as both the evidence and the exact loss allow."""
+    hyper = Hyperparameters(*state.relation)
+    local = Hyperparameters(*state.own)
+    if task.has_noise:  # The vote counts for a single row, so that a false one cannot excuse a bad fit.
+        typical_noise_var = each(_clip_noise_var, hyper.log_noise_var, local.log_noise_var)
+        noise_var = ((task.training_rows - 1) * exp(local.log_noise_var) + typical_noise_var) / task.training_rows
+    else:
+        noise_var = 1.0
+        posterior_model = each(backtrack, state.spectrum, posterior_model, task)
+    saved_dof = state.alone_dof - count_dof(state.spectrum)
+    share = each(min, cooperation, choose_share(task, state.alone, posterior_model, noise_var, saved_dof))
+    model: Vec = state.alone + share * (posterior_model - state.alone)
+    return model
+
+
+def _update_posterior(state: State, task: Likelihood, fold: int, is_hedged: bool) -> State:
     """Update model and vote, with the fold that has never seen this rank's rows."""
     spectrum = state.spectrum
     hyper = Hyperparameters(*state.relation)
     local = Hyperparameters(*state.own)
     posterior, log_bayes_factor = compute_log_bayes_factor(state, task, fold)
-    log_odds_alone = -log_bayes_factor + log(ALONE / (1 - ALONE))
+    log_odds_alone = state.alone_log_gain - log_bayes_factor + log(ALONE / (1 - ALONE))
     cooperation = number(np.exp(-np.logaddexp(0.0, log_odds_alone)))
-    model: Vec = state.alone + cooperation * (posterior.model - state.alone)
-    if not task.has_noise:  # The expansion is exact for least squares only.
-        model = each(backtrack, spectrum, model, task)
+    if is_hedged:
+        model = _hedge(state, posterior.model, cooperation, task)
+    else:
+        model = state.alone + cooperation * (posterior.model - state.alone)
+        if not task.has_noise:  # The expansion is exact for least squares only.
+            model = each(backtrack, spectrum, model, task)
 
     vote = posterior.vote._replace(log_noise_var=log(posterior.noise_var), log_local_var=local.log_local_var)
     vote = add_information(vote, spectrum, hyper.log_weight_var)
