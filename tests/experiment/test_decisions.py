@@ -3,6 +3,7 @@
 import tomllib
 
 import msgspec
+import numpy as np
 import pytest
 
 from dmtl import Config, plan
@@ -130,3 +131,14 @@ def test_compression_gives_way_to_the_defence_against_a_majority():
     assert digest(run.config) == digest(make_plan(algorithm="auto:trust_majority=false").config)
     assert [*list_overruled(run)] == ["compressor"]
     assert make_plan(algorithm="auto", compressor="top-k").compressor
+
+
+@pytest.mark.parametrize(
+    ("method", "is_limited"), [("private-coordinate-descent:epsilon=1,step_size=0.1", False), ("laplacian", True)]
+)
+def test_a_model_with_privacy_noise_holds_no_largest_count(tmp_path, method, is_limited):
+    rng = np.random.default_rng(0)
+    np.savez(tmp_path / "rows.npz", X=rng.normal(size=(120, 2)), y=rng.poisson(30, 120), task=np.arange(120) % 6)
+    run = make_plan(data=f"file:{tmp_path / 'rows.npz'}", task="poisson", algorithm=method)
+    assert run.node(0).task.is_limited == run.config.task["limited"] == is_limited
+    assert any("not limited" in warning for warning in run.warnings) != is_limited

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any
 
 import numpy as np
 
 from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task
-from dmtl.core.types import Method
+from dmtl.core.types import Method, Needs
 from dmtl.data._auto_features import AutoFeatures
 from dmtl.data._shared_rows import has_shared_rows
 from dmtl.data.collective import Collective
@@ -22,7 +25,7 @@ from dmtl.experiment._images import with_image_shape
 from dmtl.experiment._inferences import check_honest_rank
 from dmtl.experiment._situation import Situation
 from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.specs import Spec, explicit, make, optional
+from dmtl.experiment.specs import Spec, describe, explicit, make, optional
 from dmtl.experiment.stages._own_rows import keep_own_rows
 from dmtl.experiment.stages._seating import check_unnamed
 from dmtl.experiment.stages.data import NATURAL, Rows, given_rows, read_rows
@@ -84,6 +87,7 @@ def prepare(
     specs = {"features": explicit("features", features), "shift": explicit("shift", shift), **data.settings}
     settings = settings._replace(config=network.config).spell_out(**specs)
     settings = settings.spell_out(shared_rows=None) if tasks else _decide_shared_rows(settings, data)
+    settings, data = _decide_count_limit(settings, method, data)
     has_natural_tasks = settings.config.partition == NATURAL and data.pool.task_count > 1
     data = keep_own_rows(data, settings.config, method, network.byzantine)
     columns = data.pool.x.shape[1]
@@ -140,3 +144,16 @@ def _decide_shared_rows(settings: Settings, data: Rows) -> Settings:
         "so test errors are too low. Start a new run to correct that."
     )
     return settings.decide("shared_rows", request.shared_rows, warning, Notice.WARNING)
+
+
+def _decide_count_limit(settings: Settings, method: Method, data: Rows) -> tuple[Settings, Rows]:
+    """Leave the limit on predicted counts out of models that are published with privacy noise."""
+    loss: Any = data.task
+    if not (Needs.CLIPPING in method.needs and is_instance_of(loss, "dmtl.tasks._poisson:Poisson") and loss.limited):
+        return settings, data
+    loss = replace(loss, limited=False)
+    reason = (
+        "predicted counts are not limited, because the limit would reveal a task's largest count despite the noise."
+    )
+    settings = settings.decide("task.limited", False, reason, Notice.WARNING)
+    return settings.spell_out(task=describe("task", loss)), data._replace(task=loss)

@@ -12,7 +12,6 @@ from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Task, Vec
 from dmtl.data.sparse import is_sparse, moments
 from dmtl.experiment.saved_models import Model
-from dmtl.results._model._count_limits import describe_limited_rows
 
 __all__ = ["describe_extrapolation", "record_training_moments", "use_scale_of_run"]
 
@@ -48,6 +47,8 @@ def describe_extrapolation(
     describe_row: Callable[[int], str] = lambda row: f"row {row + 1}",
 ) -> list[str]:
     """Return notes on the ``rows`` (m, p) whose features or predicted counts lie far from those of their ``tasks``."""
+    from dmtl.results._model._count_limits import describe_limited_rows  # A rank that trains need not load it.
+
     limited = describe_limited_rows(find_model, rows, tasks, describe_row)
     count = 0
     largest_distance = 0.0

@@ -12,7 +12,6 @@ from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.experiment.families import family_of
 from dmtl.experiment.saved_models import Model
-from dmtl.results._model._count_limits import share_count_limits
 
 __all__ = ["ModelChoice", "list_names", "trains_one_model"]
 
@@ -154,4 +153,6 @@ class ModelChoice:
         return self._for_any_task(models[0]._replace(models=mean, own=None))
 
     def _for_any_task(self, model: Model) -> Model:
+        from dmtl.results._model._count_limits import share_count_limits  # A rank that trains need not load it.
+
         return share_count_limits(model, self.models.values())

@@ -8,6 +8,7 @@ import msgspec
 import numpy as np
 
 from dmtl.core._inference import Caution, Inference
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import get_pixel_range
@@ -25,7 +26,6 @@ from dmtl.experiment.config import true_format
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES, FORMAT
-from dmtl.results._model._count_limits import record_count_limits
 from dmtl.results._model._extrapolation import record_training_moments
 from dmtl.results._model._tensors import pack_tensors
 from dmtl.results._model.model_choice import trains_one_model
@@ -97,7 +97,10 @@ def _describe_model(
     marginals = dictionary.marginals if dictionary else None
     shares = np.asarray(shares, np.float64)
     model = Model(facts, np.asarray(models), shares, *scale, filling, statistics, own, population, marginals, *complete)
-    model = record_count_limits(model, node.task)
+    if is_instance_of(node.task, "dmtl.tasks._poisson:PoissonTask"):
+        from dmtl.results._model._count_limits import record_count_limits  # Other runs need not load it.
+
+        model = record_count_limits(model, node.task)
     # A compressor may add noise for privacy, which exact moments would undo.
     has_moments = facts.method in ("mixed-model", "empirical-bayes") and not config.compressor
     return record_training_moments(model, node.task) if has_moments else model
