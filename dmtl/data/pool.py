@@ -86,6 +86,8 @@ class Pool:
     """the axes of each row as an image, whose pixels share one scale; empty: the rows are no images"""
     whole_hash: str = ""
     """the rough hash of all ranks' rows, if a process has computed it and then kept only its own"""
+    pixel_bounds: tuple[float, float] | None = None
+    """the rounded range of the pixels of all ranks, in the units of ``x``; None: unknown, or the rows are no images"""
 
     def take_rows(self, rows: NDArray[np.int64]) -> Pool:
         """Return the pool of these rows, with the same tasks and classes."""

@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
+from dmtl.data._global_seeds import seed_globally
+from dmtl.data._images.pixels import measure_bounds, spell_shape
+from dmtl.data._images.targets import CLASS_LOSSES, needs_numbers, read_targets
 from dmtl.data.pool import Data, Pool, check_size
 from dmtl.places import named
 
-__all__ = ["Samples"]
+__all__ = ["Samples", "read_samples_for"]
+
+_PROBED_ROWS = 64
+"""So many rows are read again to find out whether they are random."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,38 +29,121 @@ class Samples(Data):
     """Rows that a function returns: a data set of PyTorch, or any sequence of pairs.
 
     A row is (features, target) or (features, target, task). Features are an array or a tensor of any shape, and become
-    one row of numbers; a module may reshape them. Whole numbers as targets are classes 0, 1 ..; others are quantities.
+    one row of numbers; a module may reshape them. Integers as targets are classes 0, 1 and so on, and other numbers are
+    quantities, unless the loss takes only the other kind.
     ``--data samples:FILE.py:NAME``. The function has no parameters and returns the same on all ranks.
+
+    Features with three axes are images. So are those with two, if they are square or bytes or the loss is 'cnn'. Their
+    pixels share one scale, and the model keeps their shape and range. Each row is read once, with the generators of
+    Python, numpy and PyTorch seeded by the run, so a random transform is repeatable and does not augment the data.
     """
 
     source: str
     """FILE.py:NAME or package.module:NAME of the function"""
+    revised: bool = True
+    """false reads as formats 1 to 9 did: rows are never images, the loss does not decide, and nothing is seeded"""
 
     def load(self, ranks: int, seed: int) -> Pool:
         """Read all rows."""
-        rows = named(self.source, "the source of 'samples'")()
-        if not hasattr(rows, "__getitem__") or not hasattr(rows, "__len__") or not len(rows):
-            raise ConfigError(
-                f"{self.source!r} returned {type(rows).__name__}. Return a data set with rows and a length."
-            )
-        parts = [list(row) if isinstance(row, tuple | list) else [] for row in _rows(rows)]
-        if (kinds := {len(part) for part in parts}) not in ({2}, {3}):
-            raise ConfigError(f"{self.source!r} has rows of {sorted(kinds)} parts. Return (features, target[, task]).")
-        features = [np.asarray(part[0], np.float64).ravel() for part in parts]
-        if len({len(row) for row in features}) > 1:
+        return self._load(seed, "")
+
+    def _load(self, seed: int, loss: str) -> Pool:
+        make_rows = named(self.source, "the source of 'samples'")
+        had_torch = "torch" in sys.modules
+        rows, parts = self._read(make_rows, seed)
+        if self.revised and not had_torch and "torch" in sys.modules:  # It was imported too late to be seeded.
+            rows, parts = self._read(make_rows, seed)
+        features = [part[0] for part in parts]
+        if len({row.size for row in features}) > 1:
             raise ConfigError(f"{self.source!r} has rows with different numbers of features. Make them alike.")
-        check_size("samples", len(features), len(features[0]))
-        y = np.array([np.asarray(part[1]).item() for part in parts])
+        check_size("samples", len(features), features[0].size)
+        x = np.array([row.ravel() for row in features], np.float64)
+        y, classes, kinds = self._read_targets(np.array([np.asarray(part[1]).item() for part in parts]), loss)
         names, task = np.unique([str(part[2]) if len(part) > 2 else "" for part in parts], return_inverse=True)
-        classes = int(y.max()) + 1 if y.dtype.kind in "iub" else 0
-        if classes and y.min() < 0:
+        labels = tuple(map(str, names)) if len(names) > 1 else ()
+        pool = Pool(x, y, task, np.arange(len(y)), classes, labels, kinds=kinds)
+        if not self.revised:
+            return pool
+        notes = self._describe_randomness(rows, features, seed)
+        if not _is_image(features[0], loss):
+            return replace(pool, notes=(*notes, f"{self.source!r} has {len(y):,} rows")) if notes else pool
+        shape = features[0].shape
+        if other := next((row.shape for row in features if row.squeeze().shape != features[0].squeeze().shape), None):
+            raise ConfigError(
+                f"{self.source!r} has images of {spell_shape(shape)} and of {spell_shape(other)}. Make them alike."
+            )
+        note = f"{self.source!r} has {len(y):,} images of {spell_shape(shape)}, with {classes or 'no'} classes"
+        return replace(pool, notes=(*notes, note), image_shape=shape, pixel_bounds=measure_bounds(x))
+
+    def _read(self, make_rows: Callable[[], Any], seed: int) -> tuple[Any, list[list[Any]]]:
+        """Return the data set and the parts of each row."""
+        with seed_globally(seed) if self.revised else nullcontext():
+            rows = make_rows()
+            if not hasattr(rows, "__getitem__") or not hasattr(rows, "__len__") or not len(rows):
+                raise ConfigError(
+                    f"{self.source!r} returned {type(rows).__name__}. Return a data set with rows and a length."
+                )
+            parts = [_read_row(rows, index) for index in range(len(rows))]  # A data set need not end by itself.
+        if (lengths := {len(part) for part in parts}) not in ({2}, {3}):
+            raise ConfigError(
+                f"{self.source!r} has rows of {sorted(lengths)} parts. Return (features, target[, task])."
+            )
+        return rows, parts
+
+    def _read_targets(self, y: NDArray[Any], loss: str) -> tuple[NDArray[np.float64], int, tuple[str, ...]]:
+        """Return the targets, the number of classes, and their names unless they are just numbered."""
+        if y.dtype.kind not in "iub" and loss in CLASS_LOSSES:
+            numbers, kinds = read_targets(self.source, y, loss)
+            return numbers, len(kinds), kinds
+        # The classes 0 and 1 exist even if no row has them.
+        if y.dtype.kind not in "iub" or needs_numbers(loss, np.append(y, (0, 1))):
+            return y.astype(np.float64), 0, ()
+        if y.min() < 0:
             raise ConfigError(
                 f"{self.source!r} has the class {y.min()}. Classes are 0, 1, ..; give quantities as floats."
             )
-        labels = tuple(map(str, names)) if len(names) > 1 else ()
-        return Pool(np.array(features), y.astype(np.float64), task, np.arange(len(y)), classes, labels)
+        return y.astype(np.float64), int(y.max()) + 1, ()
+
+    def _describe_randomness(self, rows: Any, features: Sequence[NDArray[Any]], seed: int) -> tuple[str, ...]:
+        """Return a note if some rows change when they are read again."""
+        indices = range(0, len(features), max(len(features) // _PROBED_ROWS, 1))
+
+        def read_again() -> list[bytes]:
+            with seed_globally(seed, draw=1):
+                return [_read_row(rows, index)[0].astype(np.float64).tobytes() for index in indices]
+
+        second = read_again()
+        if second == [features[index].astype(np.float64).tobytes() for index in indices]:
+            return ()
+        origin = "the run's seed" if second == read_again() else "a generator of its own, which --seed does not reach"
+        return (
+            f"{self.source!r} returns random rows, and each is drawn only once, from {origin}; so a random transform "
+            "does not augment the data, and it changes the test rows too",
+        )
 
 
-def _rows(rows: Any) -> Iterator[Any]:
-    """Yield all rows by their numbers: a data set of PyTorch need not end by itself."""
-    return (rows[number] for number in range(len(rows)))
+def read_samples_for(samples: Samples, loss: str) -> Data:
+    """Return a source whose targets and features are read for a loss."""
+    return _SamplesForLoss(samples, loss) if samples.revised else samples
+
+
+@dataclass(frozen=True)
+class _SamplesForLoss(Data):
+    samples: Samples
+    loss: str
+
+    def load(self, ranks: int, seed: int) -> Pool:
+        return self.samples._load(seed, self.loss)
+
+
+def _read_row(rows: Any, index: int) -> list[Any]:
+    """Return the parts of a row. The features are copied, because a transform may work in place."""
+    row = rows[index]
+    return [np.asarray(row[0]).copy(), *row[1:]] if isinstance(row, tuple | list) and row else []
+
+
+def _is_image(features: NDArray[Any], loss: str) -> bool:
+    """Return whether features are an image. Other matrices, such as series of sensors, need a scale for each entry."""
+    if features.ndim == 2:
+        return loss == "cnn" or features.dtype == np.uint8 or features.shape[0] == features.shape[1]
+    return features.ndim == 3

@@ -10,7 +10,8 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.data.pool import Pool
+from dmtl.data._images.pixels import differ_in_scale, find_channel_move, spell_bounds, spell_shape
+from dmtl.data.pool import Pool, get_pixel_range
 from dmtl.experiment.saved_models import Model, read_models
 
 __all__ = ["EarlierRun"]
@@ -43,6 +44,26 @@ class EarlierRun:
             return pool
         index = {name: column for column, name in enumerate(pool.features)}
         return replace(pool, x=pool.x[:, [index[name] for name in stored]], features=stored)
+
+    def match_images(self, pool: Pool) -> Pool:
+        """Return images with the stored axes; raise ConfigError if they have another size or range."""
+        facts = self._facts
+        if not (facts.image_shape and facts.pixel_bounds and facts.pixel_range and pool.pixel_bounds):
+            return pool
+        if not (move := find_channel_move(pool.image_shape, facts.image_shape)):
+            raise ConfigError(
+                f"--start-from {self._folder}: that run had images of {spell_shape(facts.image_shape)}, and these have "
+                f"{spell_shape(pool.image_shape)}. Use the same size and number of channels."
+            )
+        before = facts.pixel_bounds[0] / facts.pixel_range, facts.pixel_bounds[1] / facts.pixel_range
+        now = pool.pixel_bounds[0] / get_pixel_range(pool), pool.pixel_bounds[1] / get_pixel_range(pool)
+        if differ_in_scale(before, now):
+            raise ConfigError(
+                f"--start-from {self._folder}: that run read its pixels as {spell_bounds(before)}, and these are read "
+                f"as {spell_bounds(now)}. Give floating-point numbers in the first range."
+            )
+        x = np.moveaxis(pool.x.reshape(-1, *pool.image_shape), *move).reshape(pool.x.shape)
+        return replace(pool, x=x, image_shape=facts.image_shape)
 
     def scaled_like(self, label: str) -> Model | None:
         """Return the model whose scales a task takes; None for a new task if each had scales of its own."""

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from math import prod
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -31,13 +32,14 @@ from dmtl.core.errors import ResultsError
 from dmtl.core.types import Mat, Vec
 from dmtl.data._auto_features import is_dictionary, make_dictionary
 from dmtl.data._dictionary import GRID, Dictionary
+from dmtl.data._images.pixels import ImageFormat
 from dmtl.data.tables.schema import Schema
 from dmtl.experiment._stored_inference import OwnPosterior, Population, read_own, read_population
 from dmtl.formats.host_files import Place, members
 from dmtl.formats.numbers import NewerFormatError, checked
 from dmtl.formats.settings import completed
 
-__all__ = ["Facts", "Model", "completed_model", "read_model", "read_models", "unpacked_model"]
+__all__ = ["Facts", "Model", "completed_model", "get_image_format", "read_model", "read_models", "unpacked_model"]
 
 MODELS_OF_FORMAT_1 = "dmtl.legacy.models:model_files"
 """Makes the model files that format 1 lacks. It plans that run, so it is found by its name, as a component is."""
@@ -91,6 +93,10 @@ class Facts(msgspec.Struct, frozen=True):
     """a value of ``Caution``, where the method has no population that states it"""
     pixel_range: int = 0
     """the number by which the integer pixels of new images are divided; 0 if the rows are no images"""
+    image_shape: tuple[int, ...] = ()
+    """the axes of a training image; empty for other rows, and in files that do not record them"""
+    pixel_bounds: tuple[float, float] | None = None
+    """the rounded range of the training pixels before that division, where it is recorded"""
 
 
 class Model(NamedTuple):
@@ -129,6 +135,16 @@ class Model(NamedTuple):
         if self.marginals is None:
             return None
         return make_dictionary(self.marginals, self.facts.seed, self.facts.classes)
+
+
+def get_image_format(facts: Facts) -> ImageFormat | None:
+    """Return what a model knows of its training images, or None if its rows are no images."""
+    is_cnn = facts.task.get("name") == "cnn"
+    if not (facts.pixel_range or is_cnn):
+        return None
+    sides = re.findall(r"\d{1,6}", str(facts.task.get("shape", ""))) if is_cnn and not facts.mapping else []
+    shape = facts.image_shape or tuple(map(int, sides))
+    return ImageFormat(facts.columns, shape, facts.pixel_range or 1, facts.pixel_bounds)
 
 
 def read_models(folder: Path, rank: int | None = None) -> dict[str, Model]:
@@ -200,6 +216,8 @@ def _model(facts: Facts, arrays: Mapping[str, Any], tasks: Sequence[str]) -> Mod
     sizes = {len(model.mean), len(model.deviation), facts.columns, len(facts.features) or facts.columns}
     if len(sizes) > 1 or not np.isfinite(models).all() or not ((model.deviation > 0).all() and facts.unit > 0):
         raise ValueError("its arrays do not fit together")
+    if facts.image_shape and prod(facts.image_shape) != facts.columns:
+        raise ValueError("the shape of its images does not fit its features")
     moments = arrays.get("training_moments")
     if moments is not None and (moments.shape != (2, facts.columns) or (moments[1] <= 0).any()):
         raise ValueError("its moments do not fit its features")

@@ -163,6 +163,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "algorithm shared-subspace": {"settles": False},
     },
     10: {
+        "data samples": {"revised": False},
         "algorithm empirical-bayes": {"hedged": False},
         **{f"task {name}": {"limited": False} for name in ("poisson", "negative-binomial")},
     },

@@ -230,7 +230,11 @@ def predict(
 @click.option("--trust-code", is_flag=True, help="Run code that somebody else's run names.")
 def export(run_folder: str, task: str, out: str, trust_code: bool = False) -> None:
     """Write a model of a finished run as an ONNX file."""
+    from dmtl.cli._console import say
     from dmtl.results._model.trained import load
 
     _check_code_of(run_folder, trust_code)
-    load(run_folder).export(out, task)
+    run = load(run_folder)
+    run.export(out, task, trust_code=True)  # The check above asks before any code runs.
+    if run.facts.pixel_range > 1:
+        say(f"{out} takes flattened images whose pixels are divided by {run.facts.pixel_range}")

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+import glob
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from math import prod
 from pathlib import Path
@@ -21,7 +23,7 @@ from dmtl.data.tables._folders import list_folder
 from dmtl.data.tables.streams import check_archive, check_file, open_bytes
 from dmtl.data.tables.table import Reading, unreadable
 
-__all__ = ["OTHER_LAYOUTS", "ImageArrays", "find_reader", "holds_images", "read_images"]
+__all__ = ["OTHER_LAYOUTS", "ImageArrays", "find_reader", "holds_images", "names_sites", "narrow_pixels", "read_images"]
 
 OTHER_LAYOUTS = "For another layout, write a function that returns the data set, and give --data samples:FILE.py:NAME."
 _SUBFOLDERS = (
@@ -33,6 +35,7 @@ _CIFAR_10 = (*(f"data_batch_{number}" for number in range(1, 6)), "test_batch")
 _PICTURES = (".png", ".jpg", ".jpeg", ".bmp", ".gif", ".tif", ".tiff", ".webp")
 _ARCHIVES = (".tar", ".tgz", ".tar.gz")
 _TENSORS = (".pt", ".pth", ".pkl", ".npy", ".bin")
+_FIELD = re.compile(r"\{(?:rank|host|task)\}")
 _Part = tuple[NDArray[Any], NDArray[Any]]
 
 
@@ -50,6 +53,10 @@ class ImageArrays(NamedTuple):
 def holds_images(path: Path) -> bool:
     """Return whether a path stands for images and for no table, even in a layout that ``read_images`` refuses."""
     try:
+        if _is_pattern(path):
+            return _begin_with_images(map(Path, glob.iglob(_FIELD.sub("*", glob.escape(str(path))))))
+        if names_sites(path):
+            return True
         if not path.is_dir():
             is_idx = "-ubyte" in path.name and "idx" in path.name
             return _has_image_arrays(path) if path.suffix == ".npz" else is_idx or _is_other_layout(path)
@@ -61,14 +68,29 @@ def holds_images(path: Path) -> bool:
         return False
 
 
+def names_sites(path: Path) -> bool:
+    """Return whether a path of images stands for a file of each site: it is a pattern, or a folder of .npz files."""
+    if not path.is_dir() or _list_readers(path):
+        return _is_pattern(path)
+    files = [file for file, _ in list_folder(path, Reading())[0]]
+    return all(file.suffix == ".npz" for file in files) and _begin_with_images(files)
+
+
+def narrow_pixels(x: NDArray[Any]) -> NDArray[Any]:
+    """Return pixels as bytes if they are integers that fit, and otherwise in single or double precision."""
+    if x.dtype.kind in "iu" and x.min() >= 0 and x.max() <= 255:
+        return x.astype(np.uint8, copy=False)
+    return x if x.dtype == np.float32 else x.astype(np.float64, copy=False)
+
+
 def read_images(path: Path) -> ImageArrays:
     """Read a .npz file, or a folder of MNIST or CIFAR. Raises ConfigError for anything else."""
     if not path.exists():
         raise ConfigError(f"{str(path)!r} cannot be read: there is no file or folder of that name.")
     if not (reader := find_reader(path)):
         raise ConfigError(
-            f"{str(path)!r} is in no layout of images that dmtl reads. Give a .npz file, the folder with the four "
-            f"IDX files of MNIST, or the unpacked Python version of CIFAR. {OTHER_LAYOUTS}"
+            f"{str(path)!r} is in no layout of images that dmtl reads. Give a .npz file or a folder of them, the "
+            f"folder with the four IDX files of MNIST, or the unpacked Python version of CIFAR. {OTHER_LAYOUTS}"
         )
     images = reader()
     _check_arrays(path, images)
@@ -95,6 +117,18 @@ def _list_readers(root: Path) -> dict[Path, Callable[[], ImageArrays]]:
         elif (folder / "meta").is_file() and any((folder / name).is_file() for name in ("train", "test")):
             readers[folder] = partial(_read_batches, folder, ("train", "test"))
     return readers
+
+
+def _is_pattern(path: Path) -> bool:
+    return bool(_FIELD.search(str(path))) and not path.exists()
+
+
+def _begin_with_images(files: Iterable[Path]) -> bool:
+    """Return whether the first readable .npz file has images. Those of other sites may be closed to this user."""
+    for file in sorted(file for file in files if file.suffix == ".npz"):
+        with suppress(Exception):  # Whoever reads that file reports what is wrong with it.
+            return _has_image_arrays(file)
+    return False
 
 
 def _is_other_layout(file: Path) -> bool:

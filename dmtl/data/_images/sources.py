@@ -3,26 +3,27 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import ClassVar
 
 import numpy as np
-from numpy.typing import NDArray
 
-from dmtl._inputs.text import name_order
 from dmtl.core.errors import ConfigError
-from dmtl.data._images.layouts import ImageArrays, find_reader, read_images
+from dmtl.data._images.layouts import ImageArrays, find_reader, names_sites, narrow_pixels, read_images
+from dmtl.data._images.pixels import measure_bounds, spell_shape
+from dmtl.data._images.sites import SiteImages
+from dmtl.data._images.targets import number_values, read_targets
+from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Pool
 
-__all__ = ["CIFAR10", "CIFAR100", "MNIST", "FashionMNIST", "Images"]
-
-_MOST_CLASSES = 1000
+__all__ = ["CIFAR10", "CIFAR100", "MNIST", "FashionMNIST", "Images", "read_images_for"]
 
 
 @dataclass(frozen=True, slots=True)
 class Images(Data):
-    """Images in a .npz file, or a folder of MNIST, Fashion-MNIST, CIFAR-10 or CIFAR-100.
+    """Images in a .npz file or in one for each site, or a folder of MNIST, Fashion-MNIST, CIFAR-10 or CIFAR-100.
 
     A bare path after --data is recognised as images by its content. A folder is that of torchvision or Keras: the four
     IDX files of MNIST, which may be packed as .gz, or the Python version of CIFAR. CIFAR's pickles are parsed and never
@@ -31,17 +32,43 @@ class Images(Data):
     A .npz file has x_train, y_train, x_test and y_test, as Keras stores MNIST, or it has x or X and y. The latter may
     come with the arrays task, group, and test or is_test. Images have the shape (m, height, width), with any channels
     before or after the last two axes. Targets that are texts or whole numbers are classes, and others are quantities.
+    A loss that takes only quantities, such as poisson or least-squares on more than two values, gets whole numbers too.
+
+    Sites with a .npz file each are named by their folder, or by a path with {rank}, {host} or {task}. Under mpirun each
+    rank then reads its own images. The sites tell each other their axes, their rounded range and their classes.
 
     Each image becomes one row, and pixels of the type uint8 are divided by 255. Standardising subtracts the mean image
     and divides all pixels by one common deviation. For other layouts, use the data source 'samples'.
     """
 
     path: str
-    """path of the file or folder"""
+    """path of the file or folder; {rank}, {host} and {task} in it are filled in"""
 
     def load(self, ranks: int, seed: int) -> Pool:
-        path = Path(self.path).expanduser()
-        return _make_pool(path, read_images(path))
+        return read_images_for(self, "").load(ranks, seed)
+
+    @property
+    def splits(self) -> bool:
+        """Whether each site has a file. A subclass that loads images in a way of its own keeps that way."""
+        return type(self).load is Images.load and names_sites(Path(self.path).expanduser())
+
+    def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
+        return SiteImages(self.path).load_ranks(own, arranged)
+
+
+def read_images_for(images: Images, loss: str) -> Data:
+    """Return a source whose targets are read for a loss."""
+    path = Path(images.path).expanduser()
+    return SiteImages(images.path, loss) if names_sites(path) else _PooledImages(path, loss)
+
+
+@dataclass(frozen=True)
+class _PooledImages(Data):
+    path: Path
+    loss: str
+
+    def load(self, ranks: int, seed: int) -> Pool:
+        return _make_pool(self.path, read_images(self.path), self.loss)
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,53 +179,25 @@ class CIFAR100(_KnownImages):
     _shape = (3072, 100)
 
 
-def _make_pool(path: Path, images: ImageArrays) -> Pool:
+def _make_pool(path: Path, images: ImageArrays, loss: str = "") -> Pool:
     """Return a row for each image. To save memory, bytes stay bytes until a rank takes its rows."""
     count = len(images.x)
-    x = images.x.reshape(count, -1)
-    if x.dtype.kind in "iu" and x.min() >= 0 and x.max() <= 255:
-        x = x.astype(np.uint8, copy=False)
-    elif x.dtype != np.float32:
-        x = x.astype(np.float64, copy=False)
-    y, kinds = _read_targets(path, images.y)
-    task, labels = (np.zeros(count, np.int64), ()) if images.task is None else _number_values(images.task)
+    x = narrow_pixels(images.x.reshape(count, -1))
+    y, kinds = read_targets(str(path), images.y, loss)
+    task, labels = (np.zeros(count, np.int64), ()) if images.task is None else number_values(images.task)
     is_test = images.test.astype(bool) if images.test is not None and images.test.any() else None
-    size = " x ".join(map(str, images.x.shape[1:]))
+    size = spell_shape(images.x.shape[1:])
     tested = "" if is_test is None else f", of which {is_test.sum():,} are test images"
     return Pool(
         x,
         y,
         task,
-        np.arange(count) if images.group is None else _number_values(images.group)[0],
+        np.arange(count) if images.group is None else number_values(images.group)[0],
         classes=len(kinds),
         labels=labels,
         test=is_test,
         kinds=kinds,
         notes=(f"{str(path)!r} has {count:,} images of {size}{tested}, with {len(kinds) or 'no'} classes",),
         image_shape=images.x.shape[1:],
+        pixel_bounds=measure_bounds(x),
     )
-
-
-def _read_targets(path: Path, targets: NDArray[Any]) -> tuple[NDArray[np.float64], tuple[str, ...]]:
-    """Return the targets and the names of their classes, of which quantities have none."""
-    if targets.dtype.kind == "f":
-        if (targets % 1).any() or np.abs(targets).max() >= _MOST_CLASSES:
-            return targets.astype(np.float64), ()
-        targets = targets.astype(np.int64)
-    numbers, kinds = _number_values(targets)
-    if not 2 <= len(kinds) <= _MOST_CLASSES:
-        raise ConfigError(
-            f"{str(path)!r} has {len(kinds):,} different labels. Give 2 to {_MOST_CLASSES:,} classes, or store "
-            f"quantities as floating-point numbers."
-        )
-    return numbers.astype(np.float64), kinds
-
-
-def _number_values(values: NDArray[Any]) -> tuple[NDArray[np.int64], tuple[str, ...]]:
-    """Return the number of each value among the different ones, and their names in natural order."""
-    different, numbers = np.unique(values, return_inverse=True)
-    names = [value.decode("latin-1") if isinstance(value, bytes) else str(value) for value in different.tolist()]
-    if values.dtype.kind not in "US":
-        return numbers, tuple(names)
-    order = sorted(range(len(names)), key=lambda index: name_order(names[index]))
-    return np.argsort(order)[numbers], tuple(names[index] for index in order)

@@ -115,7 +115,7 @@ def read_rows(
     data: Data = make("data", config.data)
     earlier = EarlierRun(config.start_from) if config.start_from and config.preprocessing == "robust" else None
     source = _adapt(data, config, earlier)
-    seating = Seating(generator, graph, config.seed, data.own)
+    seating = Seating(generator, graph, config.seed, data.own or source.own)
     seats = Seats([])
     nodes: list[int] = []
 
@@ -167,7 +167,7 @@ def read_rows(
         own = own or (assign_ranks(collective, [*map(len, rows)]) if collective else None)
     if not seats.order:
         check_unnamed(generator)
-    pool = earlier.order_features(pool) if earlier else pool
+    pool = earlier.match_images(earlier.order_features(pool)) if earlier else pool
     task = make("task", config.task or {"name": _default_loss(pool)})
     check_support(describe("task", task)["name"], task, pool, bool(config.stream))
     if is_sparse(pool.x) and (reason := _find_dense_component(config, task, method)):
@@ -187,6 +187,8 @@ def read_rows(
 
 def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
     """Return the source with what the run knows of it: the schema of an earlier run, or the loss."""
+    if is_instance_of(data, "dmtl.data._images.sources:Images") or is_instance_of(data, "dmtl.data.samples:Samples"):
+        return _adapt_images(data, config)
     if not is_instance_of(data, _FILE):
         return data
     from dmtl.data.file import File, continue_schema, read_for_loss  # It loads the readers of all formats.
@@ -197,6 +199,16 @@ def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
     if earlier and earlier.schema and data.reading.rules.has_schema:
         return continue_schema(data, earlier.schema, earlier.classes)
     return read_for_loss(data, config.task["name"]) if config.task else data
+
+
+def _adapt_images(data: Data, config: Config) -> Data:
+    from dmtl.data._images.sources import Images, read_images_for  # Runs on other data need not load these readers.
+    from dmtl.data._images.targets import name_loss
+    from dmtl.data.samples import Samples, read_samples_for
+
+    if type(data) is Images:
+        return read_images_for(data, name_loss(config.task))
+    return read_samples_for(data, name_loss(config.task)) if type(data) is Samples else data
 
 
 def _keep_stored_type(source: Data, data: Data, config: Config) -> Data | None:

@@ -89,6 +89,8 @@ def _describe_model(
         has_complete_rows=bool(config.algorithm.get("complete_rows")),
         caution=int(caution),
         pixel_range=get_pixel_range(plan.pool),
+        image_shape=plan.pool.image_shape,
+        pixel_bounds=plan.pool.pixel_bounds,
     )
     own, population = _split_inference(plan, rank, inference, len(models[0]))
     complete = _split_inference(plan, rank, inference and inference.complete, len(models[0]))

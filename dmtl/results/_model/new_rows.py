@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from math import prod
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -24,7 +23,7 @@ from dmtl.data.tables.pooling import names_in
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.survey import with_marks
 from dmtl.data.tables.table import Reading, Rules, Table, Text, task_key
-from dmtl.experiment.saved_models import Facts
+from dmtl.experiment.saved_models import Facts, get_image_format
 from dmtl.experiment.specs import Spec, parse
 
 __all__ = [
@@ -87,8 +86,8 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
             names_in(frame_table("the frame", frame[[how.task]], how), how.task)
         if how.exposure or (facts.schema and facts.schema.formula):
             table = recode_for_model(frame_table("the frame", frame, how), how)
+    x = _flatten_images(facts, x, notes)
     try:
-        x = _flatten_images(facts, x)
         rows: Any = compressed(x).astype(np.float64) if hasattr(x, "tocsr") else np.asarray(x, np.float64)
     except (TypeError, ValueError) as error:
         raise ConfigError(f"the rows are no numbers: {error}. Give text as columns of a data frame.") from None
@@ -102,12 +101,17 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
     return with_offset(facts, new_rows, [] if table is None else [table], how)
 
 
-def _flatten_images(facts: Facts, x: Any) -> Any:
+def _flatten_images(facts: Facts, x: Any, notes: list[str]) -> Any:
     """Return images as rows on the scale that the run has read them in, and any other features as they are."""
-    if not facts.pixel_range or hasattr(x, "tocsr") or (images := np.asarray(x)).ndim < 2:
+    image_format = get_image_format(facts)
+    if image_format is None or hasattr(x, "tocsr"):
         return x
-    rows = images.reshape(len(images), prod(images.shape[1:]))
-    return rows / facts.pixel_range if rows.dtype.kind in "iu" else rows
+    try:
+        images = np.asarray(x)
+        images = images if images.dtype.kind in "iuf" else images.astype(np.float64)
+    except (TypeError, ValueError) as error:
+        raise ConfigError(f"the images are no array of numbers: {error}. Give images of one size.") from None
+    return image_format.convert(images, notes)
 
 
 def _blank_gaps(rows: Mat, schema: Schema, how: Reading) -> Mat:
@@ -191,7 +195,9 @@ def rows_of(facts: Facts, table: Table, how: Reading, notes: list[str]) -> Mat:
     """Return the features (m, p) of a table; raise ConfigError where it does not fit, and add to ``notes``."""
     schema = facts.schema or _infer_schema(facts, table)
     if table.unit == "array":
-        images = {name: _flatten_images(facts, table.columns[name]) for name in ("x", "X") if name in table.columns}
+        images = {
+            name: _flatten_images(facts, table.columns[name], notes) for name in ("x", "X") if name in table.columns
+        }
         table = table._replace(columns={**table.columns, **images})
         return features(table, Schema(width=facts.columns), how, notes)
     if not (facts.columns or schema.columns):

@@ -11,19 +11,20 @@ import numpy as np
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.optional import optional_module
-from dmtl.experiment.saved_models import Model
+from dmtl.experiment.saved_models import Model, get_image_format
 from dmtl.experiment.specs import make
 from dmtl.results._model.onnx_dictionary import add_dictionary
 from dmtl.results._model.onnx_graph import Graph
 from dmtl.results.folder import replacing, writing
 from dmtl.tasks._count_limit import CountLimit
 
-__all__ = ["write_onnx"]
+__all__ = ["TORCH_LOSSES", "write_onnx"]
 
 OPERATORS = 17
 """version of the standard operators"""
 FORMAT = 9
 """version of the file format that has them; older programs read it"""
+TORCH_LOSSES = ("cnn", "torch")
 LINKS = {
     "logistic": "Softmax",
     "softmax": "Softmax",
@@ -41,9 +42,30 @@ def write_onnx(model: Model, path: Path) -> None:
 
     The output is ``probabilities`` (m, classes), or ``prediction`` (m,). Names of features and classes are in the
     metadata. The prediction of a 'poisson' model is the expected count for an exposure of 1.
+    Images are flattened, and bytes must be divided as in training; the metadata have their shape and that divisor.
     Raises ConfigError for a loss or a map of features that the format does not know.
     """
     onnx = optional_module("export", "onnx", "onnx", "onnx")
+    facts = model.facts
+    name_of_output = "probabilities" if facts.classes else "prediction"
+    if facts.task.get("name") in TORCH_LOSSES:
+        from dmtl.results._model._torch_module import convert_to_onnx
+
+        exported = onnx.load_from_string(convert_to_onnx(model, name_of_output, OPERATORS))
+    else:
+        exported = _build_model(model, name_of_output)
+    kinds = facts.kinds or tuple(map(str, range(facts.classes)))
+    metadata = {"task": facts.label, "features": "\n".join(facts.features), "classes": "\n".join(kinds)}
+    if images := get_image_format(facts):
+        metadata |= {"image_shape": "x".join(map(str, images.shape)), "pixel_divisor": str(images.divisor)}
+    onnx.helper.set_model_props(exported, metadata)
+    onnx.checker.check_model(exported)
+    with writing(path), replacing(path) as file:
+        file.write(exported.SerializeToString())
+
+
+def _build_model(model: Model, name_of_output: str) -> Any:
+    """Return the ONNX model of a linear model or a multilayer perceptron."""
     from onnx import TensorProto, helper
 
     facts = model.facts
@@ -54,7 +76,8 @@ def write_onnx(model: Model, path: Path) -> None:
     if other_map or name not in LINKS:
         what = f"features {other_map['name']!r}" if other_map else f"task {name!r}"
         raise ConfigError(
-            f"ONNX files are written for {', '.join(LINKS)} on plain features or those of 'auto', not for {what}."
+            f"ONNX files are written for cnn and torch, and for {', '.join(LINKS)} on plain features or those of "
+            f"'auto', not for {what}."
         )
     settings = make("task", facts.task)
     rows = "x"
@@ -90,9 +113,8 @@ def write_onnx(model: Model, path: Path) -> None:
         graph.node("Sum", *terms, output="probabilities")
     else:
         graph.node("Squeeze", graph.node("Sum", *terms), graph.constant(np.array([1])), output="prediction")
-    name_of_output = "probabilities" if facts.classes else "prediction"
     shape: list[str | int] = ["rows", facts.classes] if facts.classes else ["rows"]
-    exported = helper.make_model(
+    return helper.make_model(
         helper.make_graph(
             graph.nodes,
             "dmtl",
@@ -104,12 +126,6 @@ def write_onnx(model: Model, path: Path) -> None:
         ir_version=FORMAT,
         producer_name="dmtl",
     )
-    kinds = facts.kinds or tuple(map(str, range(facts.classes)))
-    names = {"features": "\n".join(facts.features), "classes": "\n".join(kinds)}
-    helper.set_model_props(exported, {"task": facts.label} | names)
-    onnx.checker.check_model(exported)
-    with writing(path), replacing(path) as file:
-        file.write(exported.SerializeToString())
 
 
 def _add_limit(graph: Graph, rows: str, limit: CountLimit) -> str:

@@ -14,6 +14,7 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from dmtl._inputs.advice import entry_point
+from dmtl._inputs.files import read_text
 from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.optional import optional_module
@@ -266,7 +267,8 @@ class Trained:
         ----------
         x : data frame, array or sparse matrix
             The rows, in the units of the data. A frame has the columns of the run's table, or ``features``, in any
-            order and among others. The columns of an array (m, p) are in the order of ``features``.
+            order and among others. The columns of an array (m, p) are in the order of ``features``. Images may have
+            their channels first or last, and pixels from 0 to 1 or from 0 to 255.
         task : str, optional
             The task of all rows. It may be left out if the frame has the run's column of tasks, if there is one task,
             or if all ranks have learnt the same model. A task that was not in the run gets the population model.
@@ -414,8 +416,50 @@ class Trained:
         """
         return self._choice.choose(task)
 
-    def export(self, path: str | Path, task: str = "") -> None:
+    def module(self, task: str = "", *, trust_code: bool = False) -> Any:
+        """Return the neural network of a task as a PyTorch module, for a run with the loss ``cnn`` or ``torch``.
+
+        Parameters
+        ----------
+        task : str, optional
+            The task, as for ``model``.
+        trust_code : bool, default=False
+            Run the code that the loss ``torch`` names even if you have not made this run in the current folder.
+
+        Returns
+        -------
+        torch.nn.Module
+            A new module on the processor, in evaluation mode, with the task's BatchNorm statistics. It takes a tensor
+            of rows or images as ``predict`` does, and returns their ``probabilities`` or the predicted numbers.
+            Its ``networks[0]`` is the bare network, which maps ``standardise(x)`` to scores; a mixture has several.
+
+        Raises
+        ------
+        ConfigError
+            If the run has another loss or a feature map, or names code that you have not trusted.
+
+        Examples
+        --------
+        >>> network = dmtl.load("digits").module("rank 0")  # doctest: +SKIP
+        >>> network(torch.zeros(5, 1, 28, 28)).shape  # doctest: +SKIP
+        torch.Size([5, 10])
+        """
+        from dmtl.results._model.onnx_file import TORCH_LOSSES
+
+        model = self.model(task)
+        if (loss := model.facts.task.get("name")) not in TORCH_LOSSES:
+            raise ConfigError(f"the run has the loss {loss!r}, and only cnn and torch have a module. Use export.")
+        self._check_code(model, trust_code)
+        from dmtl.results._model._torch_module import build_module  # It loads PyTorch.
+
+        for note in self._choice.describe_new([task]):
+            warnings.warn(note, stacklevel=2)
+        return build_module(model)
+
+    def export(self, path: str | Path, task: str = "", *, trust_code: bool = False) -> None:
         """Write the model of a task as an ONNX file, whose input is in the units of the data.
+
+        Images are flattened in the order of the training images, and divided by the ``pixel_divisor`` of the metadata.
 
         Parameters
         ----------
@@ -423,10 +467,14 @@ class Trained:
             The file to write.
         task : str, optional
             The task, as for ``model``.
+        trust_code : bool, default=False
+            Run the code that the loss ``torch`` names even if you have not made this run in the current folder.
         """
         from dmtl.results._model.onnx_file import write_onnx
 
-        write_onnx(self.model(task), Path(path).expanduser())
+        model = self.model(task)
+        self._check_code(model, trust_code)
+        write_onnx(model, Path(path).expanduser())
         for note in self._choice.describe_new([task]):
             warnings.warn(note, stacklevel=2)
 
@@ -473,6 +521,22 @@ class Trained:
     @cached_property
     def _choice(self) -> ModelChoice:
         return ModelChoice(self._tasks)
+
+    def _check_code(self, model: Model, is_trusted: bool) -> None:
+        """Raise ConfigError if the model names a PyTorch module and its folder may come from somebody else."""
+        from dmtl.results.signature import is_signed
+
+        is_in_memory = self._history is not None
+        if is_trusted or is_in_memory or model.facts.task.get("name") != "torch":
+            return
+        with suppress(OSError, ValueError):
+            if is_signed(read_text(self._folder / "config.toml")):
+                return
+        code = [repr(value) for key, value in model.facts.task.items() if key != "device" and ":" in str(value)]
+        raise ConfigError(
+            f"{self._folder} names the code {' and '.join(code)}, and you may not have written this. It would run with "
+            f"all your rights: read it, then give trust_code=True."
+        )
 
     def _read(self, x: Any, task: str) -> NewRows:
         from dmtl.results._model.new_rows import read_given  # It loads the readers of tables.

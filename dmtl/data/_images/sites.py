@@ -1,0 +1,249 @@
+"""Images in one file for each site.
+
+Each site describes its file, and all derive the common axes, range and classes from these descriptions alone. So a
+process that opens only its own files prepares the same rows as one that opens all.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from statistics import mode
+from typing import Annotated, Any, ClassVar, Literal
+
+import msgspec
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl._inputs.text import list_names, name_order
+from dmtl.core.errors import ConfigError
+from dmtl.data._disclosure import MIN_COUNT, Gate, TableError
+from dmtl.data._images.layouts import ImageArrays, narrow_pixels, read_images
+from dmtl.data._images.pixels import (
+    BYTE_RANGE,
+    UNIT_RANGE,
+    Bounds,
+    differ_in_scale,
+    find_channel_move,
+    measure_bounds,
+    spell_bounds,
+    spell_shape,
+)
+from dmtl.data._images.targets import MOST_CLASSES, find_labels, number_values, read_targets
+from dmtl.data.collective import OwnRanks
+from dmtl.data.file import File
+from dmtl.data.pool import Data, Pool
+from dmtl.data.tables.formats import files_of
+from dmtl.data.tables.own import ask_task_names, number_equal_names
+from dmtl.data.tables.table import Reading
+
+__all__ = ["SiteImages"]
+
+_GATE = Gate(MIN_COUNT)
+_LARGEST = 2.0**1023
+
+
+class _Description(msgspec.Struct, frozen=True):
+    """What a site tells the others about its images."""
+
+    shape: Annotated[tuple[int, ...], msgspec.Meta(min_length=2, max_length=3)]
+    dtype: Literal["uint8", "float32", "float64"]
+    bounds: tuple[Annotated[float, msgspec.Meta(ge=-_LARGEST, le=0)], Annotated[float, msgspec.Meta(ge=0, le=_LARGEST)]]
+    has_test_rows: bool
+    has_texts: bool
+    labels: list[bool | int | str] | None
+    """Its classes, without texts that too few images have; None if its targets are quantities."""
+
+
+@dataclass(frozen=True)
+class SiteImages(Data):
+    """A folder of .npz files, or a path with {rank}, {host} or {task}, read for a loss."""
+
+    own: ClassVar[bool] = True
+
+    path: str
+    loss: str = ""
+
+    def load(self, ranks: int, seed: int) -> Pool:
+        readers = range(ranks if "{rank}" in self.path else 1)
+        sites = {name: _read_site(file) for rank in readers for name, file in self._list_files(rank).items()}
+        return self._join(sites, [*sites], {name: self._describe(images) for name, images in sites.items()})
+
+    def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
+        labels, files = self._assign_files(own, arranged)
+        sites = {}
+        for rank in own.ranks:
+            with _GATE.guard(f"rank {rank}"):
+                sites[rank] = {name: _read_site(file) for name, file in files[rank].items()}
+
+        def describe(rank: int) -> dict[str, _Description]:
+            return {name: self._describe(images) for name, images in sites[rank].items()}
+
+        answers = own.ask("images", describe, dict[str, _Description])
+        descriptions = dict(answers[0])  # Rank 0 also answers for the sites that --tasks leaves out.
+        for rank, (label, answer) in enumerate(zip(labels, answers, strict=True)):
+            if label not in answer:
+                raise ConfigError(f"rank {rank} does not describe its images. Start all ranks with the same command.")
+            descriptions[label] = answer[label]
+        return self._join({labels[rank]: sites[rank][labels[rank]] for rank in own.ranks}, labels, descriptions)
+
+    def _list_files(self, rank: int) -> dict[str, Path]:
+        """Return the files that a rank finds, by the names of their sites."""
+        path = File(self.path).place(rank)
+        if "{rank}" in self.path:
+            return {str(rank): path}
+        files = files_of(path, Reading())[0] or {path.stem: path}
+        return {name: files[name] for name in sorted(files, key=name_order)}
+
+    def _assign_files(
+        self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]
+    ) -> tuple[list[str], dict[int, dict[str, Path]]]:
+        """Return the task of each rank, and the files that each rank of this process reads; collective."""
+        has_rank = "{rank}" in self.path
+        list_files = cache(self._list_files)
+        listings = {rank: list_files(rank if has_rank else 0) for rank in own.ranks}
+        names = ask_task_names(own, lambda rank: tuple(listings[rank]), repr(self.path))
+        if names is None:
+            all_files = list_files(0)
+            labels = arranged(tuple(all_files))
+            files = {rank: {labels[rank]: all_files[labels[rank]]} for rank in own.ranks}
+            if 0 in files:
+                files[0] |= {name: file for name, file in all_files.items() if name not in labels}
+            return labels, files
+        paths = {rank: next(iter(listing.values())) for rank, listing in listings.items()}
+        if len({*names}) < own.size and len({*own.ask("content", lambda rank: _hash(paths[rank]), str)}) < own.size:
+            raise ConfigError(
+                f"several ranks find the same single file of images in {self.path!r}. Give each a file of its own, or "
+                f"divide that file with --partition iid."
+            )
+        labels = number_equal_names(names)
+        return labels, {rank: {labels[rank]: path} for rank, path in paths.items()}
+
+    def _describe(self, images: ImageArrays) -> _Description:
+        has_texts = images.y.dtype.kind == "U"
+        labels = None
+        if (targets := find_labels(images.y, self.loss)) is not None:
+            values, counts = (array.tolist() for array in np.unique(targets, return_counts=True))
+            labels = (_GATE.select_frequent(values, counts) if has_texts else values)[: MOST_CLASSES + 1]
+        has_test_rows = images.test is not None and bool(images.test.any())
+        dtype: Any = images.x.dtype.name
+        return _Description(images.x.shape[1:], dtype, measure_bounds(images.x), has_test_rows, has_texts, labels)
+
+    def _join(
+        self, sites: Mapping[str, ImageArrays], labels: Sequence[str], descriptions: Mapping[str, _Description]
+    ) -> Pool:
+        """Return the pool of some sites, given the descriptions of all."""
+        descriptions = {name: descriptions[name] for name in sorted(descriptions, key=name_order)}
+        shape, moves = _agree_on_shape(descriptions)
+        bounds, divided, notes = _agree_on_range(descriptions)
+        numbers, kinds = self._agree_on_classes(descriptions)
+        dtype = np.result_type(*{site.dtype for site in descriptions.values()})
+        columns = []
+        start = 0
+        for name, images in sites.items():
+            count = len(images.y)
+            x = np.moveaxis(images.x, *moves[name]).reshape(count, -1).astype(dtype, copy=False)
+            y = _number_classes(name, images.y, numbers) if kinds else images.y.astype(np.float64)
+            group = np.arange(count) if images.group is None else number_values(images.group)[0]
+            test = np.zeros(count, bool) if images.test is None else images.test.astype(bool)
+            task = np.full(count, labels.index(name))
+            columns.append((x / 255 if name in divided else x, y, task, start + group, test))
+            start += count
+        x, y, task, group, test = map(np.concatenate, zip(*columns, strict=True))
+        note = f"{self.path!r} has images of {spell_shape(shape)} for each site, with {len(kinds) or 'no'} classes"
+        return Pool(
+            x,
+            y,
+            task,
+            group,
+            classes=len(kinds),
+            labels=tuple(labels),
+            test=test if any(site.has_test_rows for site in descriptions.values()) else None,
+            kinds=kinds,
+            notes=(*notes, note),
+            min_count=MIN_COUNT,
+            image_shape=shape,
+            pixel_bounds=bounds,
+        )
+
+    def _agree_on_classes(self, descriptions: Mapping[str, _Description]) -> tuple[dict[Any, float], tuple[str, ...]]:
+        """Return the number of each label and the names of the classes, of which quantities have none."""
+        by_type = {site.has_texts: name for name, site in descriptions.items()}
+        if len(by_type) > 1:
+            raise ConfigError(
+                f"the targets of the site {by_type[True]!r} are texts, and those of {by_type[False]!r} are numbers. "
+                f"Use the same labels at all sites."
+            )
+        if False in by_type and any(site.labels is None for site in descriptions.values()):
+            return {}, ()
+        labels = [label for site in descriptions.values() for label in site.labels or ()]
+        numbers, kinds = read_targets(
+            self.path, np.array(labels, None if labels and False in by_type else str), self.loss
+        )
+        return dict(zip(labels, numbers.tolist(), strict=True)), kinds
+
+
+def _read_site(file: Path) -> ImageArrays:
+    try:
+        images = read_images(file)
+    except ConfigError as error:
+        raise (error if file.exists() else TableError(str(error))) from None
+    if images.task is not None and len(np.unique(images.task)) > 1:
+        raise TableError(
+            f"{str(file)!r} is the file of one site, and its array 'task' names several. Remove that array."
+        )
+    y = np.char.decode(images.y, "latin-1") if images.y.dtype.kind == "S" else images.y
+    return images._replace(x=narrow_pixels(images.x), y=y)
+
+
+def _hash(file: Path) -> str:
+    return hashlib.sha256(np.ascontiguousarray(_read_site(file).x).data).hexdigest()
+
+
+def _agree_on_shape(descriptions: Mapping[str, _Description]) -> tuple[tuple[int, ...], dict[str, tuple[int, int]]]:
+    """Return the commonest shape, and for each site the arguments of ``moveaxis`` that lead to it."""
+    shape = mode(site.shape for site in descriptions.values())
+    moves = {}
+    for name, site in descriptions.items():
+        if not (move := find_channel_move(site.shape, shape)):
+            other = next(other for other in descriptions if descriptions[other].shape == shape)
+            raise ConfigError(
+                f"the site {name!r} has images of {spell_shape(site.shape)}, and {other!r} has {spell_shape(shape)}. "
+                f"Give all sites images of one size and number of channels."
+            )
+        moves[name] = move
+    return shape, moves
+
+
+def _agree_on_range(descriptions: Mapping[str, _Description]) -> tuple[Bounds, list[str], list[str]]:
+    """Return the range of all pixels, the sites that must divide theirs by 255 to reach it, and notes."""
+    ranges = {name: site.bounds for name, site in descriptions.items()}
+    has_unit_range = UNIT_RANGE in [site.bounds for site in descriptions.values() if site.dtype != "uint8"]
+    divided = [name for name, bounds in ranges.items() if has_unit_range and bounds == BYTE_RANGE]
+    notes = [f"pixels are divided by 255 to match the other sites at {list_names(divided)}"] if divided else []
+    ranges |= dict.fromkeys(divided, UNIT_RANGE)
+    usual = mode(ranges.values())
+    other = next(name for name, bounds in ranges.items() if bounds == usual)
+    for name, bounds in ranges.items():
+        difference = (
+            f"the pixels of the site {name!r} lie within {spell_bounds(descriptions[name].bounds)}, and those of "
+            f"{other!r} within {spell_bounds(descriptions[other].bounds)}"
+        )
+        if differ_in_scale(bounds, usual):
+            raise ConfigError(f"{difference}. Give all sites the same range, such as 0 to 255 or 0 to 1.")
+        if (bounds[0] < 0) != (usual[0] < 0) or bounds[1] > 2 * usual[1] or usual[1] > 2 * bounds[1]:
+            notes.append(f"{difference}; check that both prepare their images in the same way")
+    lows, highs = zip(*ranges.values(), strict=True)
+    return (min(lows), max(highs)), divided, notes
+
+
+def _number_classes(site: str, targets: NDArray[Any], numbers: Mapping[Any, float]) -> NDArray[np.float64]:
+    labels = targets.tolist()
+    if rare := sorted({*labels} - numbers.keys()):
+        reason = f"has fewer than {MIN_COUNT} images at every site, so none may name it. Number the classes instead."
+        with _GATE.guard(f"the site {site!r}"):
+            raise TableError(f"the class {rare[0]!r} {reason}", f"a class {reason}")
+    return np.array([numbers[label] for label in labels])

@@ -1,0 +1,64 @@
+"""Decide whether the targets of images are classes or quantities. The loss decides, and otherwise their values do."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl._inputs.text import name_order
+from dmtl.core._observations import COUNT_LOSSES
+from dmtl.core.errors import ConfigError
+
+__all__ = ["CLASS_LOSSES", "MOST_CLASSES", "find_labels", "name_loss", "needs_numbers", "number_values", "read_targets"]
+
+MOST_CLASSES = 1000
+CLASS_LOSSES = ("softmax", "logistic", "hinge", "cross-entropy")
+
+
+def name_loss(spec: Mapping[str, Any] | None) -> str:
+    """Return the name of the loss that the user has given, which for ``torch`` is one of its settings."""
+    return str(spec.get("loss", "") if spec["name"] == "torch" else spec["name"]) if spec else ""
+
+
+def needs_numbers(loss: str, targets: NDArray[Any]) -> bool:
+    """Return whether a loss can take these targets only as quantities. Least squares also separates two classes."""
+    return loss in (*COUNT_LOSSES, "mse") or (loss == "least-squares" and len(np.unique(targets)) > 2)
+
+
+def find_labels(targets: NDArray[Any], loss: str) -> NDArray[Any] | None:
+    """Return the targets as the labels of classes, or None if they are quantities."""
+    if targets.dtype.kind in "US":
+        return targets
+    if needs_numbers(loss, targets):
+        return None
+    if targets.dtype.kind != "f":
+        return targets
+    limit = 2**53 if loss in CLASS_LOSSES else MOST_CLASSES
+    return None if (targets % 1).any() or float(np.abs(targets).max()) >= limit else targets.astype(np.int64)
+
+
+def read_targets(source: str, targets: NDArray[Any], loss: str) -> tuple[NDArray[np.float64], tuple[str, ...]]:
+    """Return the targets and the names of their classes, of which quantities have none."""
+    labels = find_labels(targets, loss)
+    if labels is None:
+        return targets.astype(np.float64), ()
+    numbers, kinds = number_values(labels)
+    if not 2 <= len(kinds) <= MOST_CLASSES:
+        raise ConfigError(
+            f"{source!r} has {len(kinds):,} different labels. Give 2 to {MOST_CLASSES:,} classes, or name a loss for "
+            f"quantities, such as least-squares."
+        )
+    return numbers.astype(np.float64), kinds
+
+
+def number_values(values: NDArray[Any]) -> tuple[NDArray[np.int64], tuple[str, ...]]:
+    """Return the number of each value among the different ones, and their names in natural order."""
+    different, numbers = np.unique(values, return_inverse=True)
+    names = [value.decode("latin-1") if isinstance(value, bytes) else str(value) for value in different.tolist()]
+    if values.dtype.kind not in "US":
+        return numbers, tuple(names)
+    order = sorted(range(len(names)), key=lambda index: name_order(names[index]))
+    return np.argsort(order)[numbers], tuple(names[index] for index in order)
