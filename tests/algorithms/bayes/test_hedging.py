@@ -9,9 +9,11 @@ import pytest
 from scipy.optimize import minimize_scalar
 
 import dmtl
+from benchmarks.robustness.empirical_bayes import Lead
 from dmtl.algorithms._auto.alone import learn_alone
 from dmtl.algorithms._auto.wide._hedging import PREFERENCE, choose_share
-from dmtl.algorithms._auto.wide.empirical_bayes import LARGEST_MEAN_SCALE, _agree
+from dmtl.algorithms._auto.wide._votes import Hyperparameters
+from dmtl.algorithms._auto.wide.empirical_bayes import LARGEST_MEAN_SCALE, EmpiricalBayes
 from dmtl.study.kept import built
 from tests.algorithms.bayes.test_empirical_bayes import drawn, models
 
@@ -50,21 +52,14 @@ def test_ranks_with_different_classes_do_not_underfit():
     assert measure_error(fitted) < measure_error(learn_alone(tasks)) + 0.005
 
 
-@pytest.fixture(scope="module")
-def state():
-    tasks = [built(data) for data in drawn(ranks=3)]
-    return dmtl.simulate("ring", tasks, "empirical-bayes", rounds=1, curves=False).states[0].model
-
-
-@pytest.mark.parametrize(("trust", "shifts"), [([1, 0], [-5, 5]), ([1, 1, 0], [-5, 5, 5])])
-def test_only_a_minority_of_remote_neighbours_loses_its_votes(state, trust, shifts):
-    votes = state.vote + np.array(shifts)[:, None]
-    agreed = _agree(state._replace(trust=np.array(trust)), votes, np.ones(len(trust)), True)
-    np.testing.assert_allclose(agreed, state.vote, atol=1e-12)
-
-
-def test_votes_cannot_magnify_the_mean_much(state):
-    assert _agree(state, np.tile(state.vote + 1, (2, 1)), np.ones(2), True).mean_scale == LARGEST_MEAN_SCALE
+@pytest.mark.parametrize("is_hedged", [True, False])
+def test_a_near_attacker_on_a_ring_neither_ousts_the_honest_neighbour_nor_magnifies_the_mean(is_hedged):
+    tasks = [built(data) for data in drawn()]
+    method = EmpiricalBayes(hedged=is_hedged)
+    result = dmtl.simulate("ring", tasks, method, byzantine={2: Lead(), 7: Lead()}, curves=False)
+    victims = [result.states[rank].model for rank in (1, 3, 6, 8)]
+    assert all(state.trust.min() == 1 for state in victims) == is_hedged
+    assert all(Hyperparameters(*state.relation).mean_scale <= LARGEST_MEAN_SCALE for state in victims) == is_hedged
 
 
 @pytest.mark.parametrize(("name", "number"), [("empirical-bayes", 9), ("auto", 3)])

@@ -258,10 +258,13 @@ class EmpiricalBayes(Algorithm[State]):
         round_in_stage = state.round % STAGE
         # Voting ends, because the bounded biases of ever more stages would add up without a bound.
         if not round_in_stage and state.round < ROUNDS:
-            state = _adopt_hyperparameters(state, _agree(state, votes, screen_trust, self.hedged), task)
+            agreed = Hyperparameters(*aggregate_votes(state.vote, votes[screen_trust * state.trust >= 0.5]))
+            if self.hedged:
+                agreed = agreed._replace(mean_scale=each(min, agreed.mean_scale, LARGEST_MEAN_SCALE))
+            state = _adopt_hyperparameters(state, agreed, task)
         differences[~valid] = 0
         fold = view.rank % self.folds
-        state = _update_common_part(state, differences, screen_trust, inbox.age >= 0, task, fold)
+        state = _update_common_part(state, differences, screen_trust, inbox.age >= 0, task, fold, self.hedged)
         return _update_posterior(state, task, fold, self.hedged) if round_in_stage == STAGE - 1 else state
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
@@ -332,16 +335,9 @@ def _lower_median(values: Vec) -> float:
     return number(np.sort(values)[(len(values) - 1) // 2]) if len(values) else 0.0
 
 
-def _agree(state: State, votes: Mat, screen_trust: Vec, is_hedged: bool) -> Hyperparameters:
-    """Return the hyperparameters of the next stage, from the own vote and the ``votes`` (k, 8) of the neighbours."""
-    is_trusted = screen_trust * state.trust >= 0.5
-    if not is_hedged:
-        return Hyperparameters(*aggregate_votes(state.vote, votes[is_trusted]))
-    # Only a minority may lose its votes for being remote. Otherwise the nearer of two neighbours would vote unopposed.
-    is_accepted = screen_trust >= 0.5
-    is_counted = is_trusted | (is_accepted & (2 * is_trusted.sum() <= is_accepted.sum()))
-    agreed = Hyperparameters(*aggregate_votes(state.vote, votes[is_counted]))
-    return agreed._replace(mean_scale=each(min, agreed.mean_scale, LARGEST_MEAN_SCALE))
+def _upper_median(values: Vec) -> float:
+    """Return the upper median, so that of two neighbours the nearer one cannot have the other one distrusted."""
+    return number(np.sort(values)[len(values) // 2]) if len(values) else 0.0
 
 
 def _adopt_hyperparameters(state: State, hyper: Hyperparameters, task: Likelihood) -> State:
@@ -355,7 +351,7 @@ def _adopt_hyperparameters(state: State, hyper: Hyperparameters, task: Likelihoo
 
 
 def _update_common_part(
-    state: State, differences: Block, screen_trust: Vec, arrived: Mask, task: Likelihood, fold: int
+    state: State, differences: Block, screen_trust: Vec, arrived: Mask, task: Likelihood, fold: int, is_hedged: bool
 ) -> State:
     """Take one primal-dual step."""
     frame = state.frame
@@ -367,7 +363,8 @@ def _update_common_part(
     common_in_frame = extended[:, :-1]
     differences = _to_frame(state, differences)
     squares = compute_squared_distances(differences)
-    trust = compute_trust(squares, _lower_median(squares[screen_trust > 0]), frame) * screen_trust
+    median = _upper_median if is_hedged else _lower_median
+    trust = compute_trust(squares, median(squares[screen_trust > 0]), frame) * screen_trust
     # The dual of a missing message fades: a single lost one must not erase it.
     duals = dual_step(state.duals, differences, np.where(arrived, trust, 1.0), common_in_frame, frame)
     step_in_frame = primal_step(common_in_frame, extended[:, -1], duals, fold, frame)
