@@ -50,8 +50,8 @@ STEPS = (
     Step("4-screened", {"screen": "auto", "rounds": 500}, "With screened gossip"),
     Step(
         "5-primal-dual",
-        {"algorithm": "pdmm", "screen": "cs-plus:b=2", "personalise": True, "rounds": 200},
-        "With screened primal-dual updates",
+        {"algorithm": "empirical-bayes", "task": "softmax", "rounds": 60},  # It learns its own ridge.
+        "With screened primal-dual updates, whose messages hold 36 models",
     ),
 )
 

@@ -124,8 +124,9 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "--algorithm",
             metavar="METHOD",
             help="Method; see 'dmtl list algorithms'. Default: diffusion, which trains one model for all tasks. Use "
-            "auto for a model for each task, or laplacian, network-lasso, mocha or trace-norm. pdmm is primal-dual "
-            "with one model, and local learns alone.",
+            "auto for a model for each task. For linear tasks that talk only to neighbours, use empirical-bayes: it is "
+            "primal-dual, has its own screen, and sends 36 models in a message. Others are laplacian, network-lasso, "
+            "mocha and trace-norm. pdmm is primal-dual with one model, and local learns alone.",
         ),
         click.option(
             "--step-size", metavar="SIZE", help="Step size of a gradient method; also --lr. Default: from the data."

@@ -7,6 +7,7 @@ from typing import Any
 
 from dmtl.experiment._personalising import can_advise
 from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_variant
+from dmtl.results.baseline import LINEAR_LOSSES
 
 __all__ = ["advise_on_loss"]
 
@@ -16,12 +17,30 @@ _REMEDIES = dict.fromkeys(("dmtrl", "pmtl"), "a lower strength, which --tune cho
 _ONE_MODEL = next(family.members for family in FAMILIES["algorithm"] if family.name == "one model")
 
 
-def advise_on_loss(config: Mapping[str, Any], is_attacked: bool, is_screened: bool) -> str:
+def advise_on_loss(config: Mapping[str, Any], is_attacked: bool, is_screened: bool, is_directed: bool = False) -> str:
     """Return the likely reason and the options that may help, given the stored settings; empty if none are known."""
+    if config.get("algorithm", {}).get("name") in ("mixed-model", "empirical-bayes"):
+        return ""
+    advice = _advise_on_method(config, is_attacked, is_screened)
+    if is_directed or not _suits_empirical_bayes(config):
+        return advice
+    opening = f"{advice} Or try" if advice else "Try"
+    return f"{opening} --algorithm empirical-bayes, which sends 36 models in a message, but only to neighbours."
+
+
+def _suits_empirical_bayes(config: Mapping[str, Any]) -> bool:
+    is_linear = (config.get("task") or {}).get("name") in LINEAR_LOSSES
+    is_sampled = (config.get("topology") or {}).get("name") in ("pull", "epidemic")
+    algorithm = config.get("algorithm", {})
+    is_private = config.get("private") or (
+        algorithm.get("name") == "private-coordinate-descent" and algorithm.get("epsilon")
+    )
+    return is_linear and not (is_sampled or is_private or config.get("stream") or config.get("tune"))
+
+
+def _advise_on_method(config: Mapping[str, Any], is_attacked: bool, is_screened: bool) -> str:
     algorithm = config.get("algorithm", {})
     method = algorithm.get("name")
-    if method in ("mixed-model", "empirical-bayes"):
-        return ""
     if is_attacked and not is_screened and method != "local":
         if method in DEFENDED_RELATIVES:
             return f"Try --algorithm {DEFENDED_RELATIVES[method]} --screen auto."

@@ -110,10 +110,12 @@ def read_ending(
         ending = judge_losses(config, losses[0], losses[1], losses[2], whole and bool(last_third), since)
     advice = ending.falling
     if has_lost:
-        is_screened = first_start(folder).get("defence") not in UNSCREENED
+        start = first_start(folder)
+        is_screened = start.get("defence") not in UNSCREENED
+        is_directed = set(start.get("sources", ())) != set(start.get("targets", ()))
         # Nothing can be said against a method that has not converged, but no number of rounds replaces a defence.
         if (byzantine and not is_screened) or not (ending.falling or ending.unconverged):
-            advice = advise_on_loss(config, bool(byzantine), is_screened) or advice
+            advice = advise_on_loss(config, bool(byzantine), is_screened, is_directed) or advice
     others = [] if alone else _find_baselines(folder, config)
     error = _describe_error(_collect_errors(last), others, config, ranks, byzantine, dead)
     if successes := [line["backdoor_success"] for line in last.values() if "backdoor_success" in line]:

@@ -28,6 +28,8 @@ def run(print_config: bool, quiet: bool, **flags: Any) -> int:
     \b
       dmtl run --data exam --tasks 0-9 --algorithm auto
       dmtl run --data table.csv --target COLUMN --task COLUMN --algorithm auto
+      dmtl run --data produc --tasks 0-9 --algorithm empirical-bayes \\
+          --topology random-regular:d=6 --byzantine 2
       dmtl run --data digits --ranks 10 --rounds 300 --topology complete \\
           --byzantine 2 --attack alie --screen trimmed-mean
 
