@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 from dmtl.core._decision import METHOD, Decision
 from dmtl.core.types import Method
@@ -14,6 +15,9 @@ from dmtl.tasks._cnn import CNN, STEP_SIZE
 
 __all__ = ["decide_step_size", "with_image_shape"]
 
+_HEAVY_BALL = ("fedavg-gossip", "fedprox-gossip", "local")
+"""The methods whose momentum is a sum of the gradients of a round. That of 'diffusion' is an average."""
+
 
 def with_image_shape(data: Rows, config: Config) -> Rows:
     """Return the data stage with the shape of its images in the loss, from which stored models are built again."""
@@ -23,10 +27,21 @@ def with_image_shape(data: Rows, config: Config) -> Rows:
     return data._replace(task=task, settings={**data.settings, "task": describe("task", task)})
 
 
-def decide_step_size(settings: Settings, method: Method, data: Rows) -> tuple[Settings, Method]:
-    """Fill in the step size, which other losses take from their curvature."""
+def decide_step_size(settings: Settings, method: Method, data: Rows, batches: int) -> tuple[Settings, Method]:
+    """Fill in the step size, which other losses take from their curvature. An epoch has so many ``batches``."""
     has_setting = "step_size" in getattr(method, "__dataclass_fields__", ())
     if not (isinstance(data.task, CNN) and has_setting and method.step_size is None) or method.steps_anywhere:
         return settings, method
+    factor = _sum_momentum(method, batches) if settings.config.algorithm["name"] in _HEAVY_BALL else 1.0
     reason = "the loss 'cnn' has a default step size, because its curvature is not known."
-    return settings.change_method(method, [Decision(METHOD + "step_size", STEP_SIZE, reason)])
+    if factor > 1:
+        reason += f" It is shortened, because the momentum applies a gradient up to {factor:.1f} times."
+    step_size = float(f"{STEP_SIZE / factor:.2g}")
+    return settings.change_method(method, [Decision(METHOD + "step_size", step_size, reason)])
+
+
+def _sum_momentum(method: Any, batches: int) -> float:
+    """Return the total weight of a round's first gradient. The momentum starts at zero in each round."""
+    momentum = method.momentum or 0.0
+    steps = method.steps or (method.epochs or 0) * batches or 1
+    return float((1 - momentum**steps) / (1 - momentum))

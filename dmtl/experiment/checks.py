@@ -99,6 +99,7 @@ def check_run(
     if changing and not byzantine and not (method.needs & (Needs.UNSCREENED | Needs.EDGEWISE) or config.personalise):
         warnings += warn_of_small_draws(screen, topology, changing, config)  # An attacked run has no guarantee instead.
     warnings += _check_wrappers(method, conditions, byzantine, config)
+    warnings += _check_cnn(config)
     if method.self_contained:
         warnings += _check_unused(method, config)
     if compressor:
@@ -142,6 +143,17 @@ def _check_common(
         else:
             forced += _raise_unless_forced(shortfalls, config)
     return [*forced, *_check_stability(method, topology, config)]
+
+
+def _check_cnn(config: Config) -> list[str]:
+    """Refuse the method that needs only gradients and still cannot train the CNN."""
+    if (config.algorithm["name"], (config.task or {}).get("name")) != ("frank-wolfe", "cnn"):
+        return []
+    objection = (
+        "'frank-wolfe' is for convex losses, and does not train 'cnn': its first step discards the initial weights. "
+        "Use 'laplacian', 'cross-stitch' or 'relationship-network'."
+    )
+    return _raise_unless_forced([objection], config)
 
 
 def _check_unused(method: Method, config: Config) -> list[str]:

@@ -44,7 +44,7 @@ from dmtl.experiment._scales import decide_scales
 from dmtl.experiment._situation import Situation
 from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.solvers import decide_solver
+from dmtl.experiment.solvers import count_batches, decide_solver
 from dmtl.experiment.specs import Spec, describe, describe_screen, explicit, make, make_screen
 from dmtl.experiment.stages._preparation import prepare
 from dmtl.experiment.stages.method import check_method, decide_held_out
@@ -180,7 +180,7 @@ def _plan_method(situation: Situation, settings: Settings, method: Method) -> Pl
     settings = decide_personalising(settings, method, situation)
     if method is not situation.requested_method:
         settings = settings.spell_out(algorithm=describe("algorithm", method))
-    settings, method = decide_step_size(settings, method, situation.data)
+    settings, method = decide_step_size(settings, method, situation.data, count_batches(situation))
     linked_method = method.for_links(situation.network.plain_links)
     settings = settings.record(list_changes(method, linked_method, "this default suits the links of the run."))
     settings = decide_budgets(settings, linked_method, situation.network, situation.info)

@@ -17,7 +17,7 @@ from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.termination import certifies
 from dmtl.formats.table import FIRST_FORMAT_WITH_HELD_OUT_SCORES
 
-__all__ = ["decide_solver", "has_batches"]
+__all__ = ["count_batches", "decide_solver", "has_batches"]
 
 
 def decide_solver(settings: Settings, method: Method, screen: Screen, situation: Situation) -> tuple[Settings, Method]:
@@ -61,7 +61,7 @@ def _describe_run(settings: Settings, screen: Screen, situation: Situation) -> C
         has_exact_messages=is_complete and not is_distorted,
         needs_gradients=_needs_gradients(config, situation.tasks),
         prefers_local_solves=_prefers_local_solves(config, screen, situation),
-        batches=_count_batches(situation),
+        batches=count_batches(situation),
     )
 
 
@@ -75,7 +75,8 @@ def _prefers_local_solves(config: Config, screen: Screen, situation: Situation) 
     return loss.get("name") == "least-squares" and loss.get("l2") != "auto"
 
 
-def _count_batches(situation: Situation) -> int:
+def count_batches(situation: Situation) -> int:
+    """Return the most mini-batches in an epoch of any rank."""
     if situation.tasks:
         return max(task.batches for task in situation.tasks)
     batch = situation.data.task.batch

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import lru_cache
 from math import isfinite, prod
 from typing import ClassVar, NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl.algorithms.common.power import check_count
 from dmtl.algorithms.consensus.exact import Averaging
@@ -14,18 +16,19 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.coupled._couplings import largest
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
-from dmtl.core.task import Layer
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["OnGraph", "RelationshipNetwork", "State"]
 
 NEEDS = Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.STATIC
+_LONGEST_SIDE = 16_384
+"""The covariance of so many inputs takes 2 GiB, and each rank needs several matrices of that size."""
 
 
 class MatrixLayer(NamedTuple):
     """A layer as a matrix."""
 
-    where: slice
+    where: slice | NDArray[np.intp]
     rows: int
     columns: int
 
@@ -72,8 +75,8 @@ class RelationshipNetwork(GraphMethod):
     Differences from the paper: the graph gives the precision of tasks; the paper learns S3, a full matrix for which a
     rank would have to see all tasks. S1 and S2 are scaled to a smallest eigenvalue of 1. So the force is at most that
     of 'laplacian', and weakest where tasks differ most, and ``strength`` keeps its meaning, which it would lose with
-    covariances at their natural scale. A layer with more than two axes is a matrix whose columns are its last axis; a
-    task without layers is one column. There is no defence against Byzantine ranks.
+    covariances at their natural scale. A convolution has a column for each output channel, a bias is one more row, and
+    a task without layers is one column. There is no defence against Byzantine ranks.
 
     Message: the model and a chunk of the moments, d + q / (period / s) numbers, q the sum over layers of the larger of
     D1 (D1 + 1) / 2 and D2 (D2 + 1) / 2, s the number of distinct nonzero eigenvalues of the Laplacian, f = 1.
@@ -90,6 +93,8 @@ class RelationshipNetwork(GraphMethod):
     """rounds for an update of S1 or S2, at least 1; an exact average may take more"""
     step_size: Schedule | None = None
     """mu; default: 1 / (L + strength (2 a + delta)), L the Lipschitz constant of the task's gradient"""
+    by_tensors: bool = True
+    """whether each weight tensor of PyTorch is a matrix; false: a layer with a bias is one row, as in release 0.9.0"""
 
     needs: ClassVar[Needs] = NEEDS
 
@@ -130,7 +135,7 @@ class OnGraph(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with S1 = S2 = I; the first period has no moments."""
-        layers, length = _list_layers(task), self._chunk_length(task)
+        layers, length = _list_layers(task, self.settings.by_tensors), self._chunk_length(task)
         left = tuple(np.eye(layer.rows) for layer in layers)
         right = tuple(np.eye(layer.columns) for layer in layers)
         moments = np.zeros(length * self._chunk_count, x0.dtype)
@@ -143,7 +148,7 @@ class OnGraph(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a step of the model and a round of the moments; at the end of a period, update the metric."""
         valid, messages = inbox.valid, inbox.messages[:, 0]
-        models, layers = messages[:, : task.dim], _list_layers(task)
+        models, layers = messages[:, : task.dim], _list_layers(task, self.settings.by_tensors)
         weights = (view.weights[1:] * view.couplings)[valid]
         moved = self._move(state, models[valid], weights, layers, task, view)
         state = self._average_chunk(state, messages[:, task.dim :], valid)
@@ -161,7 +166,12 @@ class OnGraph(Algorithm[State]):
         return max(1, self.settings.period // max(1, len(self.info.roots)))
 
     def _chunk_length(self, task: Task) -> int:
-        sizes = (max(layer.rows, layer.columns) for layer in _list_layers(task))
+        sizes = [max(layer.rows, layer.columns) for layer in _list_layers(task, self.settings.by_tensors)]
+        if max(sizes) > _LONGEST_SIDE:
+            raise ConfigError(
+                f"'relationship-network' would need a covariance of {max(sizes):,} inputs or outputs of one layer, and "
+                f"allows {_LONGEST_SIDE:,}. Use smaller inputs or layers, or 'laplacian', which learns no covariance."
+            )
         return -(-sum(size * (size + 1) // 2 for size in sizes) // self._chunk_count)
 
     def _move(self, state: State, models: Mat, weights: Vec, layers: list[MatrixLayer], task: Task, view: View) -> Vec:
@@ -227,7 +237,26 @@ def precision(a: Mat, eps: float) -> Mat:
     return inverse
 
 
-def _list_layers(task: Task) -> list[MatrixLayer]:
-    """Return the layers as matrices."""
-    layers = task.layers.values() or [Layer(slice(0, task.dim), (task.dim, 1))]
-    return [MatrixLayer(layer.where, prod(layer.shape[:-1]), layer.shape[-1]) for layer in layers]
+def _list_layers(task: Task, by_tensors: bool) -> list[MatrixLayer]:
+    """Return the layers as matrices of inputs by outputs."""
+    matrices: list[MatrixLayer] = []
+    for name, layer in task.layers.items():
+        if by_tensors and (shapes := task._list_tensor_shapes(name)):
+            matrices += _arrange_tensors(layer.where.start, tuple(shapes))
+        else:
+            matrices.append(MatrixLayer(layer.where, prod(layer.shape[:-1]), layer.shape[-1]))
+    return matrices or [MatrixLayer(slice(0, task.dim), task.dim, 1)]
+
+
+@lru_cache(maxsize=64)
+def _arrange_tensors(start: int, shapes: tuple[tuple[int, ...], ...]) -> tuple[MatrixLayer, ...]:
+    """Return PyTorch's tensors as matrices. A bias becomes the last row of the weights before it, as in 'mlp'."""
+    blocks: list[NDArray[np.intp]] = []
+    for shape in filter(prod, shapes):
+        positions = np.arange(start, start + prod(shape))
+        start += len(positions)
+        if blocks and shape == blocks[-1].shape[1:]:
+            blocks[-1] = np.vstack((blocks[-1], positions))
+        else:
+            blocks.append(positions.reshape(prod(shape[:1]), -1).T)
+    return tuple(MatrixLayer(block.ravel(), *block.shape) for block in blocks)

@@ -82,6 +82,9 @@ class Shared(Halving):
                 at += size
         return layers
 
+    def _list_tensor_shapes(self, layer: str) -> list[tuple[int, ...]]:
+        return self.task._list_tensor_shapes(layer)
+
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
         """Return the loss of the whole model."""
         return self.task.loss(self.cut.whole(w, self.private), rng)

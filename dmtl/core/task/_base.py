@@ -207,6 +207,10 @@ class Task(Component, ABC):
         """The named parts of the parameters, in order and without gaps, the same on all ranks. It may be empty."""
         return _NO_LAYERS
 
+    def _list_tensor_shapes(self, layer: str) -> list[tuple[int, ...]]:
+        """Return the shapes of the PyTorch tensors in a layer, whose outputs are the first axis, if it has any."""
+        return []
+
     @default
     def shared(self) -> slice:
         """The parameters that are shared with other tasks. A screen that trains its own model changes only these."""

@@ -7,9 +7,14 @@ import numpy as np
 import pytest
 
 from dmtl.algorithms.coupled.laplacian import Laplacian
-from dmtl.algorithms.coupled.relationship_network import RelationshipNetwork, precision
+from dmtl.algorithms.coupled.relationship_network import RelationshipNetwork, _list_layers, precision
+from dmtl.algorithms.wrappers.personal import Shared
+from dmtl.core.errors import ConfigError
+from dmtl.data.pool import Dataset
+from dmtl.experiment.config import load
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
+from dmtl.tasks import CNN
 from dmtl.tasks.mlp import MLP
 from tests.support.networks import network, quadratics
 from tests.support.small_data import data, differences
@@ -92,3 +97,28 @@ def test_the_precision_of_zero_and_of_an_indefinite_matrix_is_positive_definite(
     values = np.linalg.eigvalsh(precision(np.diag([-5.0, 1, 4]), 0.1))
     assert values[0] > 0
     assert values[-1] == pytest.approx(1)
+
+
+def build_cnn():
+    pytest.importorskip("torch")
+    x = np.zeros((10, 784))
+    y = np.arange(10.0)
+    return CNN().build(Dataset(x, y, x[:0], y[:0], x, y, 10))
+
+
+def test_a_layer_of_pytorch_is_a_matrix_of_inputs_and_bias_by_outputs():
+    task = build_cnn()
+    w = task.start(np.random.default_rng(0))
+    task.loss(w)  # This loads the parameters into the module.
+    tensors = [tensor.detach().numpy() for tensor in task.network.module.parameters()]
+    for layer, weight, bias in zip(_list_layers(task, True), tensors[::2], tensors[1::2], strict=True):
+        assert np.array_equal(layer.matrix(w), np.vstack((weight.reshape(len(bias), -1).T, bias)))
+    shared = Shared(task, ("conv1",), w[:208])
+    for layer, whole in zip(_list_layers(shared, True), _list_layers(task, True)[1:], strict=True):
+        assert np.array_equal(layer.matrix(w[208:]), whole.matrix(w))
+
+
+def test_stored_runs_keep_their_long_rows_and_too_long_ones_are_refused():
+    assert load({"format": 9, "algorithm": {"name": "relationship-network"}}).algorithm["by_tensors"] is False
+    with pytest.raises(ConfigError, match="covariance of 32,896 inputs or outputs"):
+        network(GRAPH, RelationshipNetwork(step_size=MU, by_tensors=False), [build_cnn()] * 4)[0].start()
