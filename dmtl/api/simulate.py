@@ -48,7 +48,8 @@ class Result:
         standardised rows, so use them by `predict`.
     history : mapping of str to ndarray
         The learning curves. ``"round"`` has the shape (n_evaluations,). ``"loss"`` and each metric of the tasks have
-        the shape (n_evaluations, n_ranks), with NaN where a task lacks the metric.
+        the shape (n_evaluations, n_ranks), with NaN where a task lacks the metric. If a neural network was scored on
+        samples before the last round, ``"sampled_rows"`` has their size, and 0 for evaluations on all rows.
     states : tuple of NodeState
         The final states of the method, not personalised. Pass them to `simulate` as ``states`` to continue the run.
     message_bytes : int

@@ -40,6 +40,7 @@ _SPELLED = (*SPEC_KEYS, "screen", "byzantine")
 _HOUSEKEEPING = (
     *("name", "out", "overwrite", "transport", "ranks", "trace", "force", "place", "timeline", "twin", "baseline"),
     *("checkpoint_every", "on_failure", "patience", "stall_warn", "slow", "pace", "format", "interface", "returns"),
+    "curve_rows",
 )
 """The settings that change no result, and so are not part of a run's identity."""
 _TIMING = ("transport", "slow", "pace", "max_age")
@@ -50,7 +51,7 @@ OPEN_END = 10**9
 """The value of ``rounds`` for a run that the user's own loop ends."""
 _AT_LEAST_0 = (
     *("rounds", "eval_every", "seed", "ranks", "stall_warn", "stream"),
-    *("patience", "checkpoint_every", "pace", "max_age", "seconds"),
+    *("patience", "checkpoint_every", "pace", "max_age", "seconds", "curve_rows"),
 )
 
 
@@ -223,6 +224,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     truthful_scales : bool, default=False
         Whether attackers describe their rows truthfully when ranks agree on a common scale. By default they claim the
         most extreme numbers. A study whose cells have different attackers turns it on, so that all share one scale.
+    curve_rows : int, default=0
+        The size of each rank's samples of rows, on which a neural network is scored before the last round. With 0, all
+        rows are used, unless `eval_every` is 0 too and ten such evaluations would be costly.
 
     Raises
     ------
@@ -298,6 +302,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     inactive_links: Literal["ignored", "missing"] = "ignored"
     test_set: Literal["own", "common"] = "own"
     truthful_scales: bool = False
+    curve_rows: int = 0
 
     def __post_init__(self) -> None:
         components = translate_components({key: spelled(key, getattr(self, key)) for key in _SPELLED})

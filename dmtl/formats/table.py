@@ -163,6 +163,8 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "algorithm shared-subspace": {"settles": False},
     },
     10: {
+        "algorithm relationship-network": {"by_tensors": False},
+        "config": {"curve_rows": 0},
         "data samples": {"revised": False},
         "algorithm empirical-bayes": {"hedged": False},
         **{f"task {name}": {"limited": False} for name in ("poisson", "negative-binomial")},

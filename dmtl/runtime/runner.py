@@ -286,7 +286,7 @@ class Runner:
             self.note("timeline", **events)
         if is_finished:
             if self._finish_models() or self._deaths.stops:
-                self._evaluate(self.states)
+                self._evaluate(self.states, is_last=True)
             self._deaths.report(self, self.states)
             if self.files:
                 self.files.finish(self.states, influences)
@@ -415,7 +415,7 @@ class Runner:
         if not self._deaths.stops:  # Otherwise the states are of a round in which a message was missing.
             self._evaluate(states)
 
-    def _evaluate(self, states: States) -> None:
+    def _evaluate(self, states: States, is_last: bool = False) -> None:
         nodes = self.nodes if len(states) == len(self.nodes) else [self._nodes[state.view.rank] for state in states]
         if self._growth and not all(node.task.has_news for node in nodes):  # A user's loop has logged nothing.
             states = [state for node, state in zip(nodes, states, strict=True) if node.task.has_news]
@@ -423,7 +423,11 @@ class Runner:
         if not nodes:
             return
         evaluation = Evaluation(nodes, states, self.backend.clocks(states))
-        if all(node.algorithm._keeps_model for node in nodes):
+        if self.plan.config.curve_rows:
+            from dmtl.runtime._sampled_evaluation import SampledEvaluation  # Other runs need not load it.
+
+            evaluation = SampledEvaluation(nodes, states, evaluation.clocks, self.plan, is_last)
+        elif all(node.algorithm._keeps_model for node in nodes):
             evaluation.reuse(self._last_evaluation)
             self._last_evaluation = evaluation
         for observer in self._observers:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -36,11 +36,13 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["draw"]
+__all__ = ["draw", "has_one_unit"]
 
 _MARKERS = "osD^vPX"
 """Seven markers go with eight colours, so that 56 lines differ, and neighbours differ in grey as well."""
 _PERSONALISED = " (personalised)"
+_UNIT_SETTINGS = ("data", "target", "targets", "task", "loss")
+"""The settings that can change the unit of a metric."""
 _CEILING = 100
 """Errors of more than so many times a typical one are off the scale: they would flatten all other lines."""
 
@@ -63,6 +65,12 @@ def draw(table: Table, path: Path, columns: int, results: Sequence[Result] = ())
         else:
             figure = _draw_points(table, WIDTHS[columns])
         write_figure({path: render(figure, path.suffix)}, _compose_caption(table))
+
+
+def has_one_unit(metric: str, varied: Iterable[str]) -> bool:
+    """Return whether panels that differ in the ``varied`` settings can share their axis. Rates always can."""
+    is_rate = metric in ("test_error", "held_out_error", "accuracy", "backdoor_success")
+    return is_rate or not any(name.partition(".")[0] in _UNIT_SETTINGS for name in varied)
 
 
 def _compose_caption(table: Table) -> str:
@@ -105,8 +113,7 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
         ", ".join(value if name == "topology" else f"{name} {value}" for name, value in zip(names, panel, strict=True))
         for panel in panels
     ]
-    # Graphs share their scale, so that they can be compared by eye. Other settings may change the units.
-    figure, grid = make_panels(titles, width, 1.6, 2.3, shares_scale=names == ("topology",))
+    figure, grid = make_panels(titles, width, 1.6, 2.3, shares_scale=has_one_unit(layout.metric, names))
     means = np.abs([cell.mean for cell in table.cells.values()])
     ceiling = _find_ceiling(table)
     for axes, panel in zip(grid, panels, strict=True):

@@ -148,6 +148,8 @@ def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Don
     seconds = perf_counter() - began
     rows = []
     last = Evaluation(runner.nodes, outcome.states)
+    if log.newest and log.newest.nodes is last.nodes and log.newest.round == plan.config.rounds:
+        last = log.newest
     for node, state, metrics in zip(last.nodes, last.states, last.numbers, strict=True):
         rank, rounds = state.view.rank, state.view.round
         facts = {"rank": rank, "task": plan.label(rank), "byzantine": rank in plan.byzantine, "rounds": rounds}

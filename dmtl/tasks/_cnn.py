@@ -41,8 +41,9 @@ class CNN(RidgeSettings, Rescalable):
     hidden layer of 128 units and a linear head. These layers are called conv1, conv2, hidden and head. On MNIST they
     have 37,610 parameters. The loss is the cross-entropy for classes, and the squared error for numbers.
 
-    A method that would take its step size from the curvature of the loss gets the step size 0.1. With mini-batches, the
-    reported training loss is that of a fixed sample of 256 training rows. Test errors always use all test rows.
+    A method that would take its step size from the curvature of the loss gets the step size 0.1, or less if its
+    momentum adds up gradients. With mini-batches, the reported training loss is that of a fixed sample of 256 training
+    rows. Final test errors use all test rows.
     Differences from the paper: a quarter of the width, and no padding unless a side has fewer than 16 pixels.
 
     McMahan, Moore, Ramage, Hampson, Aguera y Arcas, Communication-Efficient Learning of Deep Networks from

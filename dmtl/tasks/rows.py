@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import math
 from abc import abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, NamedTuple, Self, cast
@@ -313,6 +314,18 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
             if len(others.y):
                 metrics["backdoor_success"] = 1 - self._metrics(_add_trigger(others, self._trigger), w)["error"]
         return metrics
+
+    @contextmanager
+    def sample_rows(self, count: int, seed: Sequence[int], keeps_training: bool) -> Iterator[NetworkTask]:
+        """Lend a task for one evaluation that has at most ``count`` rows of each kind, drawn from the ``seed``."""
+
+        def sample(part: Part) -> Part:
+            if len(part.y) <= count:
+                return part
+            return select_rows(part, np.random.default_rng(seed).choice(len(part.y), count, replace=False))
+
+        parts = self.parts._replace(held_out=sample(self.parts.held_out), test=sample(self.parts.test))
+        yield replace(self, parts=parts if keeps_training else parts._replace(train=sample(parts.train), half=None))
 
     def _rotate_labels(self) -> Self:
         x, y = self.parts.train

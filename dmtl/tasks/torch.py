@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Literal
 
@@ -130,6 +131,22 @@ class TorchTask(NetworkTask):
     def layers(self) -> Mapping[str, Layer]:
         """The module's children."""
         return self.network.layers
+
+    def _list_tensor_shapes(self, layer: str) -> list[tuple[int, ...]]:
+        tensors = self.network.trainable.items()
+        return [tuple(tensor.shape) for name, tensor in tensors if f"{name}.".startswith(f"{layer}.")]
+
+    @contextmanager
+    def sample_rows(self, count: int, seed: Sequence[int], keeps_training: bool) -> Iterator[NetworkTask]:
+        reference = self.network.reference
+        with super().sample_rows(count, seed, keeps_training) as sampled:
+            self.network.reference = sampled.parts.train.x  # BatchNorm would otherwise pass over all training rows.
+            self.network.forget()
+            try:
+                yield sampled
+            finally:
+                self.network.reference = reference
+                self.network.forget()
 
     def start(self, rng: np.random.Generator) -> Vec:
         """Return the module's own initial parameters."""

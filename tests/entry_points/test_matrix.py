@@ -192,6 +192,7 @@ def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
         "shared_rows",
         "test_set",
         "truthful_scales",
+        "curve_rows",
         "tune_folds",
         "personalise",
     }

@@ -289,3 +289,14 @@ def test_a_study_that_judged_only_single_rounds_gets_its_marks_when_started_agai
     assert "Start the study again" in call("report study")
     assert "(!)" in call(command)
     assert "Start the study again" not in call("report study")
+
+
+@pytest.mark.parametrize(("varied", "axes"), [("topology=ring,complete", 1), ("data=synthetic,exam", 2)])
+def test_panels_share_their_axis_unless_the_units_differ(varied, axes, monkeypatch):
+    figures = []
+    monkeypatch.setattr(drawing, "render", lambda figure, suffix: figures.append(figure) or b"")
+    options = "--tasks 0-3 --rounds 10 --seeds 1 --jobs 1"
+    call(f"study {options} --over algorithm=laplacian,diffusion --over {varied} --out study")
+    plot("study --plot convergence")
+    assert len(figures[0].axes) == 2
+    assert len({panel.get_ylim() for panel in figures[0].axes}) == axes

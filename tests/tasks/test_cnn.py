@@ -77,7 +77,8 @@ def test_the_defaults_learn_and_evaluations_take_a_fifth_of_the_work(bars, tmp_p
     monkeypatch.setattr(TorchModel, "outputs", lambda self, w, x: evaluated.append(len(x)) or outputs(self, w, x))
     arguments = ["--data", bars, "--loss", "cnn", "--ranks", 2, "--rounds", 60, "--out", tmp_path / "run"]
     assert commands.dmtl("run", *map(str, arguments)).code == 0
-    assert 2 * 3 * 256 < sum(evaluated) <= (sum(evaluated) + 2 * 2 * 60 * 64) / 5
+    # A gradient of the CNN costs at least three forward passes.
+    assert 2 * 7 * 256 < sum(evaluated) <= (sum(evaluated) + 2 * 3 * 60 * 64) / 5
     model = dmtl.load(tmp_path / "run")
     with np.load(bars) as file:
         x, y = file["x"][1400:], file["y"][1400:]
@@ -97,7 +98,16 @@ def test_ranks_share_the_common_test_set_and_the_score_of_equal_models(bars):
 
 
 @pytest.mark.parametrize(
-    ("algorithm", "step_size"), [("diffusion", 0.1), ("fedavg-gossip", 0.1), ("diffusion:0.5", 0.5), ("gt-adam", None)]
+    ("algorithm", "step_size"),
+    [
+        *(("diffusion", 0.1), ("fedavg-gossip", 0.1), ("diffusion:0.5", 0.5), ("gt-adam", None)),
+        ("diffusion:momentum=0.9", 0.1),
+        ("local:momentum=0.9", 0.1),  # A single step in a round has no momentum.
+        ("local:momentum=0.25,steps=2", 0.08),
+        ("fedavg-gossip:momentum=0.5", 0.05),
+        ("fedprox-gossip:momentum=0.9,epochs=5", 0.01),
+        ("fedavg-gossip:momentum=0.9,step_size=0.1", 0.1),
+    ],
 )
 def test_only_an_open_step_size_and_length_are_filled_in(bars, algorithm, step_size):
     config = dmtl.plan(dmtl.Config(data=bars, task="cnn", ranks=2, algorithm=algorithm)).config

@@ -92,7 +92,8 @@ def add_legend(figure: Figure, title: str = "") -> None:
 
 def choose_scale(axes: Axes) -> None:
     """Make the axis logarithmic if all values are positive and span more than a factor of ten."""
-    values = np.concatenate([np.asarray(line.get_ydata(), dtype=float) for line in axes.get_lines()])
+    lines = [line for panel in axes.get_shared_y_axes().get_siblings(axes) for line in panel.get_lines()]
+    values = np.concatenate([np.asarray(line.get_ydata(), dtype=float) for line in lines])
     values = values[np.isfinite(values)]
     if not len(values):
         axes.text(0.5, 0.5, "no values", ha="center", va="center", transform=axes.transAxes, color="#555555")

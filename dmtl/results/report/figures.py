@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.results._sampled_rows import describe_samples
 from dmtl.results.report._canvas import ALONE_LINE, add_legend, choose_scale, new_figure, png, style_axes
 from dmtl.results.report.formatting import name_metric
 from dmtl.results.report.lettering import literal
@@ -76,6 +77,8 @@ def curves(summaries: Sequence[RunReport]) -> Figure:
         choose_scale(axes)
         axes.set_title(titles[key], fontsize=10)
         axes.set_xlabel("round")
+    if samples := describe_samples(size for summary in summaries for size in summary.series.sampled_rows):
+        figure.suptitle(samples, fontsize=9)
     add_legend(figure)
     return figure
 

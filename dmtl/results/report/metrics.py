@@ -20,6 +20,7 @@ from dmtl.results._defence import read_defence, read_screen
 from dmtl.results._following import describe_following
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, pool_calibration
+from dmtl.results._sampled_rows import SAMPLED_ROWS
 from dmtl.results._sites import site_warnings
 from dmtl.results.baseline import better_baseline, learns_alone
 from dmtl.results.report.formatting import join_names
@@ -28,7 +29,7 @@ from dmtl.results.report.reader import Column, RankRun, Run, spec_text
 from dmtl.results.report.stream import online
 from dmtl.results.report.summary import Classes, Outcome, RunReport, Series, difference, mean
 
-__all__ = ["METRICS", "compare", "compute_series", "describe_rise", "metric", "summarise"]
+__all__ = ["METRICS", "compare", "compute_series", "describe_rise", "measure_unconverged", "metric", "summarise"]
 
 METRICS = ("test_deviance", "test_error", "test_rmse", "test_loss")
 """the error of a run is the first of these that its ranks report"""
@@ -69,8 +70,13 @@ def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunRep
     for name, run in named.items():
         if limited := describe_limited_tests(rank.last(LIMITED_SHARE) for rank in run.honest):
             warnings.append(f"{name}: {limited}")
+        if sampled := sum((rank.last(SAMPLED_ROWS) or 0) > 0 for rank in run.honest):
+            warnings.append(
+                f"{name}: the errors of {sampled} of {len(run.honest)} honest ranks are scored on samples of the test "
+                "rows, because they have not reached the last round."
+            )
     ended = {name: run for name, run in named.items() if name not in risen and run.config.get("rounds") != OPEN_END}
-    moving = {name: share for name, run in ended.items() if (share := _measure_unconverged(run))}
+    moving = {name: share for name, run in ended.items() if (share := measure_unconverged(run))}
     if moving:
         farthest = max(moving, key=lambda name: abs(moving[name]))
         losses = f"the training losses of {farthest}" if len(moving) > 1 else "the training losses"
@@ -183,7 +189,7 @@ def _losses(run: Run) -> list[tuple[float, float]]:
     return [(float(table["loss"][0]), float(table["loss"][-1])) for table in tables if table["round"][0] == 0]
 
 
-def _measure_unconverged(run: Run) -> float:
+def measure_unconverged(run: Run) -> float:
     """Return the relative change of the honest ranks' losses in the last third, or 0 if they have converged.
 
     It is also 0 for streams, and where settings were chosen: the last third has other ones.
@@ -352,7 +358,8 @@ def compute_series(run: Run) -> Series:
     columns = [_mean_by_round(run, rounds, [rank.table.get(key) for rank in run.honest]) for key in ("loss", name)]
     disagreement = np.sqrt(_mean_by_round(run, rounds, squares))
     loss, error, distance = (tuple(column.tolist()) for column in (*columns, disagreement))
-    return Series(tuple(rounds), loss, error, distance)
+    sizes = np.nan_to_num(_mean_by_round(run, rounds, [rank.table.get(SAMPLED_ROWS) for rank in run.honest]))
+    return Series(tuple(rounds), loss, error, distance, tuple(sizes.tolist()))
 
 
 def _square_distances(run: Run, rank: RankRun) -> Column | None:

@@ -82,6 +82,8 @@ class Series:
     """``metric``"""
     disagreement: tuple[float, ...]
     """root mean square distance between the messages of linked honest ranks"""
+    sampled_rows: tuple[float, ...] = ()
+    """the size of the samples on which each point is scored, or 0 for all rows"""
 
 
 @dataclass(frozen=True, slots=True)

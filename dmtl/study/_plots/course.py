@@ -131,9 +131,12 @@ class CourseLog(Observer):
         """The objective of each round in which all honest ranks were evaluated."""
         self.models: dict[int, Vec] = {}
         """The newest model of each honest rank."""
+        self.newest: Evaluation | None = None
+        """The last evaluation, which a study need not compute again."""
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Keep the numbers of the honest ranks; for the first seed also how all ranks judge their neighbours."""
+        self.newest = evaluation
         round = evaluation.round
         bound = evaluation.nodes[0].algorithm.optimality_gap(evaluation.states[0].model)
         common = {"rounds": round} | ({} if bound is None else {"bound": bound})

@@ -15,6 +15,7 @@ from dmtl._inputs.text import csv_cell, list_some
 from dmtl.core.arrays import Vec
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
+from dmtl.results._sampled_rows import SAMPLED_ROWS, describe_samples
 from dmtl.results.folder import json_value
 from dmtl.results.report._canvas import (
     ALONE_LINE,
@@ -33,9 +34,10 @@ from dmtl.results.report.lettering import literal
 from dmtl.results.report.metrics import METRICS
 from dmtl.results.report.reader import RankRun, Run
 from dmtl.results.report.trust_map import TRUST, draw_trust
+from dmtl.study._figures import has_one_unit
 from dmtl.study._plots.course import MOST_FEATURES, MOST_RANKS, Course, Member, align
 from dmtl.study._plots.sources import Source
-from dmtl.study.tables import BEYOND
+from dmtl.study.tables import BEYOND, UNCONVERGED
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -136,18 +138,25 @@ def _draw_convergence(
 ) -> tuple[Figure, Records, list[str]]:
     panels = [*dict.fromkeys(panel for panel, _ in courses)]
     labels = [*dict.fromkeys(line for _, line in courses)]
-    figure, grid = make_panels(panels, width, 2.2, 2.2, shares_scale=metric == "gap")
+    runs = {panel: [one.curves for key in courses if key[0] == panel for one in courses[key]] for panel in panels}
+    metrics = {panel: metric or _choose_metric(runs[panel]) for panel in panels}
+    varied = _list_varied([sources[key][0].settings for key in courses])
+    shares_scale = metric == "gap" or (len({*metrics.values()}) == 1 and has_one_unit(metrics[panels[0]], varied))
+    figure, grid = make_panels(panels, width, 2.2, 2.2, shares_scale)
+    all_runs = [curves for panel in panels for curves in runs[panel]]
+    samples = describe_samples(size for curves in all_runs for size in curves.get(SAMPLED_ROWS, ()))
+    is_sampled = bool(samples) and metric not in ("gap", "objective", "disagreement")
     records: Records = []
-    leaves_axes = False
+    drawn: dict[str, dict[str, Any]] = {panel: {} for panel in panels}
     for axes, panel in zip(grid, panels, strict=True):
         lines = {line: [one.curves for one in seeds] for (name, line), seeds in courses.items() if name == panel}
-        common = set.intersection(*(set(curves) for seeds in lines.values() for curves in seeds))
-        shown = metric or next((name for name in METRICS if name in common), "loss")
+        shown = metrics[panel]
         records += _draw_alone(axes, panel, {line: sources[panel, line] for line in lines}, shown, labels)
-        drawn = {}
         for line, seeds in lines.items():
             name = "bound" if shown == "gap" and any("gap" not in curves for curves in seeds) else shown
-            points = drawn[line] = _average_seeds(seeds, name)
+            points = drawn[panel][line] = _average_seeds(seeds, name)
+            if is_sampled and any(SAMPLED_ROWS in curves for curves in seeds):
+                points[SAMPLED_ROWS] = align(seeds, SAMPLED_ROWS)[1].max(axis=0)[: len(points["mean"])]
             label = line + " (certificate)" * (name != shown)
             label += " (diverged or failed)" * (not all(source.losses for source in sources[panel, line]))
             _draw_line(axes, points, along, label, labels.index(line))
@@ -161,19 +170,42 @@ def _draw_convergence(
             records += [facts | dict(zip(points, row, strict=True)) for row in zip(*points.values(), strict=True)]
         style_axes(axes)
         axes.set(xlabel=_AXES[along], ylabel=_AXES.get(shown, literal(metric_text(shown))))
-        _scale_horizontally(axes, [points[along] for points in drawn.values()], along)
+        _scale_horizontally(axes, [points[along] for points in drawn[panel].values()], along)
+        if shares_scale and (position := axes.get_subplotspec()) and not position.is_first_col():
+            axes.set_ylabel("")
+    for axes, panel in zip(grid, panels, strict=True):  # A shared axis can be scaled only once all lines are drawn.
+        shown = metrics[panel]
         if shown == "gap":
             axes.set_yscale("log")
         elif shown != "accuracy":
             choose_scale(axes)
-        if shown in (*METRICS, "loss", "objective"):
-            leaves_axes |= _limit_rise(axes, [curves[shown] for seeds in lines.values() for curves in seeds])
-        for line, points in drawn.items():
+    leaves_axes = False
+    for axes, panel in zip(grid, panels, strict=True):
+        if (shown := metrics[panel]) in (*METRICS, "loss", "objective"):
+            leaves_axes |= _limit_rise(axes, [curves[shown] for curves in (all_runs if shares_scale else runs[panel])])
+        for line, points in drawn[panel].items():
             if (panel, line) in beyond:
                 last = np.flatnonzero(points["mean"] <= axes.get_ylim()[1])[-1:]
                 draw_rings(axes, points[along][last], points["mean"][last], COLOURS[labels.index(line) % len(COLOURS)])
     add_legend(figure)
-    return figure, records, _describe_curves(records, along) + ["Errors that explode leave the axes."] * leaves_axes
+    notes = _describe_curves(records, along) + ["Errors that explode leave the axes."] * leaves_axes
+    if is_sampled:
+        notes.append(samples)
+        records = [record | {SAMPLED_ROWS: record.get(SAMPLED_ROWS, 0.0)} for record in records]
+    if names := [repr(_name_line(key)) for key in courses if any(source.unconverged for source in sources[key])]:
+        notes.append(f"{UNCONVERGED.capitalize()}: {'all' if len(names) == len(courses) else ', '.join(names)}.")
+    return figure, records, notes
+
+
+def _choose_metric(runs: Sequence[Mapping[str, Any]]) -> str:
+    """Return the first test metric that all runs have, or else the training loss."""
+    return next((name for name in METRICS if all(name in curves for curves in runs)), "loss")
+
+
+def _list_varied(runs: Sequence[Mapping[str, Any]]) -> set[str]:
+    """Return the settings in which some runs differ. If a folder lacks its settings, the data may differ too."""
+    names = {name for settings in runs for name in settings}
+    return {name for name in names if any(one.get(name) != runs[0].get(name) for one in runs)} if names else {"data"}
 
 
 def _draw_alone(

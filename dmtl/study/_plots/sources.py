@@ -25,6 +25,7 @@ from dmtl.experiment.families import is_variant
 from dmtl.experiment.plan import plan_for_runner
 from dmtl.experiment.user_code import checked
 from dmtl.results.report.hindsight import refuse_code
+from dmtl.results.report.metrics import measure_unconverged
 from dmtl.results.report.reader import Run
 from dmtl.runtime.runner import Runner
 from dmtl.study._plots.course import CURVES, Course, CourseLog, DisagreementLog, load_course, read_course
@@ -56,6 +57,7 @@ class Source:
     is_personalised: bool = False
     notes: Sequence[str] = ()
     """Sentences on all in which the runs of its study differ beside their labels."""
+    unconverged: bool = False
 
     @property
     def remark(self) -> str:
@@ -150,6 +152,7 @@ def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
         variant = is_variant(run.config.get("algorithm", {}))
         source = Source("", line, seed, run.config, losses, beyond, powerless, read_course(run), None, alone, variant)
         source.is_personalised = bool(run.config.get("personalise"))
+        source.unconverged = bool(losses and not run.config.get("stop") and measure_unconverged(run))
         sources.append(source)
     return sources
 
@@ -201,6 +204,7 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
                     result.is_variant,
                     result.is_personalised,
                     notes,
+                    result.unconverged,
                 )
             )
     return sources

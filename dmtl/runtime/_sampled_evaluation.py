@@ -1,0 +1,57 @@
+"""The evaluations of a run whose learning curve is scored on samples of the rows.
+
+A rank keeps its samples for the whole run, so its points can be compared. Ranks draw independently, so their mean on a
+common test set is more precise than each of them. The test for convergence compares two training losses, which must be
+of the same rows, so neither is sampled here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cached_property
+
+from dmtl.core.node import Node, NodeState
+from dmtl.experiment._evaluations import can_sample
+from dmtl.experiment.plan import Plan
+from dmtl.results._sampled_rows import SAMPLED_ROWS
+from dmtl.runtime.evaluation import Evaluation
+from dmtl.tasks._cnn import CNNTask
+from dmtl.tasks.rows import NetworkTask
+
+__all__ = ["SampledEvaluation"]
+
+
+class SampledEvaluation(Evaluation):
+    """An evaluation on samples, or on all rows if it is the last of its run."""
+
+    def __init__(
+        self, nodes: Sequence[Node], states: Sequence[NodeState], clocks: Sequence[float], plan: Plan, is_last: bool
+    ) -> None:
+        """``is_last`` is needed only for a run that ends before its last round, although its method is not done."""
+        super().__init__(nodes, states, clocks)
+        config = self._config = plan.config
+        self._uses_all_rows = is_last or self.round >= config.rounds or not can_sample(config)
+        thirds = (plan.last_third, 2 * config.rounds // 3)
+        self._is_compared = not config.every or any(0 <= third - self.round < config.every for third in thirds if third)
+
+    @cached_property
+    def losses(self) -> list[float]:
+        """The training loss of each node."""
+        return [numbers["loss"] for numbers in self.numbers]
+
+    @cached_property
+    def numbers(self) -> list[dict[str, float]]:
+        """The loss, the metrics and the size of the samples of each node."""
+        return [self._score(node, state) for node, state in zip(self.nodes, self.states, strict=True)]
+
+    def _score(self, node: Node, state: NodeState) -> dict[str, float]:
+        method = node.algorithm
+        task = node.task
+        iterate = method._get_iterate(state.model)
+        if self._uses_all_rows or method.done(state.model) or not isinstance(task, NetworkTask):
+            return {"loss": task.loss(iterate), **method.evaluate(state.model, task), SAMPLED_ROWS: 0}
+        size = self._config.curve_rows
+        has_own_sample = isinstance(task, CNNTask) and task.settings.batch > 0
+        seed = (self._config.seed, node.view.rank)
+        with task.sample_rows(size, seed, keeps_training=self._is_compared or has_own_sample) as sampled:
+            return {"loss": sampled.loss(iterate), **method.evaluate(state.model, sampled), SAMPLED_ROWS: size}
