@@ -141,6 +141,9 @@ def make_unflatten(shape: tuple[int, ...]) -> Any:
                 return rows.view(-1, *(*shape, 1)[:3]).permute(0, 3, 1, 2)
             return rows.view(-1, *shape).contiguous(memory_format=torch.channels_last)
 
+        def __reduce__(self) -> tuple[Any, ...]:
+            return make_unflatten, (shape,), vars(self)  # torch.save cannot name a local class.
+
     return Unflatten()
 
 

@@ -73,6 +73,12 @@ def test_the_module_and_its_exports_equal_predict(loss, y, method):
     np.testing.assert_allclose(outputs, expected, 1e-6, 1e-5)
 
 
+def test_a_cnn_can_be_saved_whole():
+    module = train("cnn").module(TASK)
+    torch.save(module, "module.pt")
+    assert torch.load("module.pt", weights_only=False)(torch.tensor(X)).equal(module(torch.tensor(X)))
+
+
 def test_gaps_in_a_table_are_filled():
     rows = np.where(X[:, 0, 0] > 30, X[:, 0, 0], np.nan)
     np.savez("table.npz", x=rows, y=CLASSES, task=np.arange(60) // 30)
