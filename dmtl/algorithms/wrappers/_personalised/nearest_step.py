@@ -37,17 +37,7 @@ from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Posterior
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Block, Mask, Mat, Vec
 
-__all__ = [
-    "GroupStep",
-    "Neighbours",
-    "average_with_clipping",
-    "compute_echo_limit",
-    "compute_misfits",
-    "fit_related",
-    "personalise_by_groups",
-    "sharpen",
-    "weigh_groups",
-]
+__all__ = ["GroupStep", "compute_echo_limit", "compute_misfits", "personalise_by_groups"]
 
 _ECHO_MARGIN = 0.2
 """An echo has a loss within this share of the way from the local model's training loss to its loss on new rows."""
@@ -68,7 +58,7 @@ _RISKED = 0.5
 _CLIPPING_STEPS = 3
 
 
-class Neighbours(NamedTuple):
+class _Neighbours(NamedTuple):
     """What a rank has heard, with slopes that are no longer than its targets allow."""
 
     first_slopes: Block
@@ -101,12 +91,12 @@ class GroupStep:
         first_slopes, plausibilities = geometry.shorten(first_slopes, own.target_variance)
         last_slopes, _ = geometry.shorten(last_slopes, own.target_variance)
         leverage = own.estimate_leverage(len(last_models), ranks)
-        neighbours = Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage)
+        neighbours = _Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage)
 
-        bold = self.learn_from(own, neighbours, ~is_echo)
+        bold = self._learn_from(own, neighbours, ~is_echo)
         if is_echo.mean() >= _EXPECTED_ATTACKERS:
             return bold
-        cautious = self.learn_from(own, neighbours, ~is_echo & ~self._find_suspects(own, neighbours, bold, is_echo))
+        cautious = self._learn_from(own, neighbours, ~is_echo & ~self._find_suspects(own, neighbours, bold, is_echo))
         return limit_move(cautious, bold, _RISKED * geometry.measure(cautious - local.model), geometry.measure)
 
     def find_echoes(self, own: OwnRows, first_slopes: Block, last_slopes: Block) -> Mask:
@@ -118,20 +108,27 @@ class GroupStep:
         has_echoed: Mask = is_echo[0] | is_echo[1]
         return has_echoed
 
-    def learn_from(self, own: OwnRows, neighbours: Neighbours, is_used: Mask) -> Vec:
+    def _learn_from(self, own: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
         """Return the model (d,) that follows from the slopes of some neighbours."""
         if not is_used.any():
             return own.local.model
         first_slopes = neighbours.first_slopes[is_used]
         equal_weights = neighbours.plausibilities[is_used] / neighbours.plausibilities[is_used].sum()
-        group_weights, selection_cost = weigh_groups(own, first_slopes, equal_weights)
-        slopes = np.array([first_slopes, neighbours.last_slopes[is_used]])
-        centres = average_with_clipping(own, slopes, np.array([group_weights, equal_weights]))
+        group_weights, selection_cost = _weigh_groups(own, first_slopes, equal_weights)
+        weights, prior = self.weigh_centres(group_weights, equal_weights, selection_cost)
+        slopes = np.array([first_slopes, *[neighbours.last_slopes[is_used]] * (len(prior) - 1)])
+        centres = _average_with_clipping(own, slopes, weights)
         centres[1:] -= own.estimate_echoes(centres[1:], neighbours.leverage)
-        related = sharpen(own, fit_related(own, centres, _CENTRE_PRIOR * np.exp([-selection_cost, 0])))
+        related = _fit_related(own, centres, prior)
+        if not own.task.has_noise:
+            related = _sharpen(own, related)
         # Averaging k models that are as good as the local one would remove the share k / (k + 1) of its error.
-        stake = len(first_slopes) / (len(first_slopes) + 1)
-        return own.conclude(related, unrelated=0.5, models=neighbours.last_models, stake=stake, ties_level=True)
+        used = len(first_slopes)
+        return own.conclude(related, unrelated=0.5, models=neighbours.last_models, stake=used / (used + 1))
+
+    def weigh_centres(self, group_weights: Vec, equal_weights: Vec, selection_cost: float) -> tuple[Mat, Vec]:
+        """Return the neighbours' weights (a, k) in each centre, and its prior (a,). Only centre 0 has first models."""
+        return np.array([group_weights, equal_weights]), _CENTRE_PRIOR * np.exp([-selection_cost, 0])
 
     def estimate_spread(self, own: OwnRows, slopes: Vec, distances: Vec) -> float:
         """Return the usual squared distance of independent models from whitened ``slopes``, given those observed.
@@ -140,7 +137,7 @@ class GroupStep:
         """
         return float(min(own.alone.uncertainty, slopes @ slopes, float(compute_median(distances))))
 
-    def _find_suspects(self, own: OwnRows, neighbours: Neighbours, model: Vec, is_echo: Mask) -> Mask:
+    def _find_suspects(self, own: OwnRows, neighbours: _Neighbours, model: Vec, is_echo: Mask) -> Mask:
         """Mark the neighbour that pulls hardest towards ``model`` and is no echo, and those that have copied it."""
         geometry = own.geometry
         direction = geometry.whiten(geometry.get_slopes(model - own.local.model))
@@ -170,7 +167,7 @@ def compute_echo_limit(own: OwnRows) -> float:
     return training_misfit + _ECHO_MARGIN * (new_misfit - training_misfit)
 
 
-def weigh_groups(own: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
+def _weigh_groups(own: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
     """Return the weights (k,) of the neighbours' ``slopes`` (k, p, c), and the log evidence that this choice costs."""
     memberships = np.maximum(own.geometry.compute_cosines(slopes), 0) ** 2
     np.fill_diagonal(memberships, 1)
@@ -185,7 +182,7 @@ def weigh_groups(own: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
     return shares @ memberships, float(divergence)
 
 
-def average_with_clipping(own: OwnRows, slopes: Block, weights: Mat) -> Block:
+def _average_with_clipping(own: OwnRows, slopes: Block, weights: Mat) -> Block:
     """Return means (a, p, c) of ``slopes`` (a, k, p, c) by ``weights`` (a, k); none pulls harder than the median."""
     whitened = own.geometry.whiten(slopes)
     sets = np.arange(len(slopes))[:, None]
@@ -203,17 +200,17 @@ def average_with_clipping(own: OwnRows, slopes: Block, weights: Mat) -> Block:
     return centres
 
 
-def fit_related(own: OwnRows, centres: Block, prior: Vec) -> Posterior:
+def _fit_related(own: OwnRows, centres: Block, prior: Vec) -> Posterior:
     """Return the posterior of a task whose slopes lie near one of the ``centres`` (a, p, c)."""
     means = np.concatenate([factor * centres for factor in _FACTORS])
     mean_prior = np.concatenate([prior / len(_FACTORS)] * len(_FACTORS))
     return own.around_local.average(means, mean_prior[:, None] * _weigh_deviations(own, means))
 
 
-def sharpen(own: OwnRows, related: Posterior) -> Posterior:
+def _sharpen(own: OwnRows, related: Posterior) -> Posterior:
     """Add what the local model has beyond the mode of a ridge, as far as the neighbours leave the task uncertain.
 
-    Where classes are nearly separable or few features matter, that mode is much vaguer than the best model.
+    Where classes are nearly separable, the mode of a posterior is much vaguer than the best model.
     """
     remaining_share = np.fmin(related.uncertainty / own.alone.uncertainty, 1.0)
     return related._replace(model=related.model + remaining_share * (own.local.model - own.alone.model))
