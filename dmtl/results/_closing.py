@@ -1,0 +1,59 @@
+"""The last lines of a run, on the command line and in Python: its figures and what happened.
+
+The lines have a fixed order. Each is printed whole, unless it has nothing to say.
+Scripts read the lines "mean test ..." and "learning alone: ...", so no other line may contain these words.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from statistics import fmean
+
+from dmtl.results._defence import find_isolated
+from dmtl.results._defence_table import Defence
+from dmtl.results._harm import average_influences
+from dmtl.results.ending import Ending
+from dmtl.results.report.formatting import number
+
+__all__ = ["list_closing_lines"]
+
+
+def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None) -> list[str]:
+    """Return the last lines of the run in a folder, not yet folded."""
+    isolation = defence.isolation if defence else ""
+    if not defence and ending.may_be_isolated:
+        isolation = find_isolated(folder)
+    warning = ending.risen or ending.unconverged
+    texts = [
+        *ending.list_figures(),
+        *(_describe_defence(defence) if defence else ()),
+        ending.following or isolation,
+        f"warning: {warning}" if warning else "",
+        ending.advice,
+    ]
+    return [text for text in texts if text]
+
+
+def _describe_defence(defence: Defence) -> Iterator[str]:
+    influences = {one.rank: one.influence.as_reported() for one in defence.ranks if one.influence}
+    worst = None if defence.worst_rank is None else influences[defence.worst_rank]
+    if worst:
+        mean = average_influences(influences.values())
+        own = f"mean training loss: {number(mean.error)}; " if mean.metric == "loss" else ""
+        yield f"{own}with the attackers silent: {number(mean.silent_error)}"
+    yield defence.outcome
+    if worst and worst.rise > 0 and defence.verdict != "stopped":
+        yield f"largest rise: rank {defence.worst_rank}, from {number(worst.silent_error)} to {number(worst.error)}"
+    if defence.guarantee:
+        yield _describe_shares(defence)
+        yield defence.guarantee
+
+
+def _describe_shares(defence: Defence) -> str:
+    shares = []
+    for kind, is_byzantine in (("honest", False), ("Byzantine", True)):
+        if weights := [one.weight for one in defence.ranks if one.byzantine == is_byzantine and one.weight is not None]:
+            percent = 100 * fmean(weights)
+            shares.append(f"{kind} under 1 %" if 0 < percent < 1 else f"{kind} {percent:.0f} %")
+    return f"messages used: {', '.join(shares)}" if shares else ""
