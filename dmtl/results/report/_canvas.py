@@ -6,6 +6,7 @@ matplotlib is imported when a figure is made. pyplot is not used, because its gl
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from io import BytesIO
 from math import ceil
 from pathlib import Path
@@ -42,7 +43,10 @@ def new_figure(width: float, height: float) -> Figure:
     """Return an empty figure; width and height are in inches."""
     from matplotlib.figure import Figure
 
-    return Figure(figsize=(width, height), layout="constrained")
+    figure = Figure(figsize=(width, height), layout="constrained")
+    # Without this method, a notebook shows figures only after pyplot has drawn one.
+    vars(figure)["_repr_png_"] = partial(render, figure, ".png", 100, bbox_inches="tight")
+    return figure
 
 
 def make_panels(
