@@ -12,11 +12,11 @@ import msgspec
 from dmtl._inputs.advice import entry_point
 from dmtl.api._fitting.request import Request
 from dmtl.api._fitting.runs import Fitted, Fitter
-from dmtl.cli._shorthands import split_columns
 from dmtl.cli.start import Console, describe_method, say
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._defence.cut_warnings import warn_of_cuts
 from dmtl.experiment._defence.powerless import warn_of_powerless
+from dmtl.experiment._shorthands import split_columns
 from dmtl.experiment.plan import Plan
 from dmtl.results._defence import read_defence
 from dmtl.results._model.adapt import adapt_to_rows, write_adapted

@@ -24,9 +24,9 @@ import click
 
 from dmtl._inputs.advice import command_line, entry_point
 from dmtl.cli._proposals import propose_corrections
-from dmtl.cli._shorthands import respell_options
 from dmtl.cli.options import Sectioned, reader
 from dmtl.core.errors import ConfigError, DmtlError, ResultsError
+from dmtl.experiment._shorthands import respell_options
 from dmtl.places import checked
 
 __all__ = ["suggest_command"]

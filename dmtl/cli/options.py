@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from dmtl.cli._shorthands import SHORTHANDS, expand_shorthands, respell_options
+from dmtl.experiment._shorthands import SHORTHANDS, expand_shorthands, respell_options
 from dmtl.experiment.options import OPTIONS, experiment
 
 if TYPE_CHECKING:

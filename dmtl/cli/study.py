@@ -18,9 +18,9 @@ from dmtl._inputs.text import csv_cell
 from dmtl.cli._console import format_bytes, plural, say
 from dmtl.cli._diagnosis import local_ranks
 from dmtl.cli._figures import Request
-from dmtl.cli._shorthands import SHORTHANDS
 from dmtl.cli.options import check_code, reader
 from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError, unknown
+from dmtl.experiment._shorthands import SHORTHANDS
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import look_up_alias, names
