@@ -1,7 +1,7 @@
 """Normalise settings: whatever form a user writes at any entry point becomes the same plain values.
 
-A component is a string, a dictionary or an object, and a topology may also be a graph of networkx. Byzantine ranks
-have four forms, of which the first two need ``attack=``, ``poison=`` or both:
+A component is a string, a dictionary or an object, and a topology may also be a graph of networkx or an adjacency
+matrix. Byzantine ranks have four forms, of which the first two need ``attack=``, ``poison=`` or both:
 
     2, "20%", 0.2 or "20%@hubs"            that many ranks, drawn by the seed or placed as the text after @ says
     [3, 7] or "3,7" (one rank: "3,")       these ranks
@@ -146,6 +146,10 @@ def spelled(key: str, value: Any) -> Any:
 def to_spec(kind: str, given: Any, where: str) -> Spec:
     """Convert a component in any form to a spec. ``where`` names the setting, for error messages."""
     given = _to_builtin(given)
+    if kind == "topology" and (hasattr(given, "__array__") or hasattr(given, "toarray")):
+        from dmtl.network.generators._objects import convert_matrix  # It loads networkx.
+
+        given = convert_matrix(given)
     networkx = sys.modules.get("networkx")
     if kind == "topology" and networkx and isinstance(given, networkx.Graph):
         return Given({"name": "graph", "crc": f"{zlib.crc32(as_text(given).encode()):08x}"}, GivenGraph(given))

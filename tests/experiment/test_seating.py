@@ -6,6 +6,7 @@ import networkx as nx
 import numpy as np
 import pandas as pd
 import pytest
+from scipy.sparse import csr_array
 
 import dmtl
 from dmtl.core.errors import ConfigError
@@ -147,3 +148,72 @@ def test_fit_gives_the_same_model_for_a_file_and_for_networkx(tmp_path):
     from_file = dmtl.fit(table, topology=write_chain(NUMBERS, tmp_path), **options)
     from_networkx = dmtl.fit(table, topology=nx.path_graph(NUMBERS), **options)
     assert np.array_equal(from_file.predict(table), from_networkx.predict(table))
+
+
+def name_by(attribute, first=0):
+    graph = nx.path_graph(range(first, first + 4))
+    nx.set_node_attributes(graph, dict(enumerate(NAMES, first)), attribute)
+    return graph
+
+
+def list_couplings(planned):
+    views = map(planned.topology.view, range(planned.topology.size))
+    return {
+        (planned.label(view.rank), planned.label(source)): coupling
+        for view in views
+        for source, coupling in zip(view.sources, view.couplings, strict=True)
+    }
+
+
+@pytest.mark.parametrize(
+    "graph",
+    [
+        name_by("name"),
+        name_by("name", 1),
+        name_by("label", 10),
+        nx.MultiGraph([(*pair, {"weight": weight}) for pair in nx.path_graph(NAMES).edges for weight in (2.0, 5.0)]),
+        nx.MultiDiGraph(nx.cycle_graph(NAMES, nx.DiGraph)),
+        nx.grid_2d_graph(2, 2),
+    ],
+)
+def test_a_graph_is_read_like_its_file(graph, tmp_path, make_plan):
+    nx.write_graphml(graph, tmp_path / "links.graphml")
+    original = graph.copy()
+    from_file = make_plan(NAMES, f"file:{tmp_path / 'links.graphml'}")
+    assert list_couplings(make_plan(NAMES, graph)) == list_couplings(from_file)
+    assert nx.utils.graphs_equal(graph, original)
+
+
+def test_a_matrix_is_read_like_its_file(tmp_path, make_plan):
+    frame = nx.to_pandas_adjacency(nx.path_graph(NAMES)) * 2.5
+    frame.to_csv(tmp_path / "matrix.csv")
+    expected = list_couplings(make_plan(NAMES, f"file:{tmp_path / 'matrix.csv'}"))
+    array = frame.loc[sorted(NAMES), sorted(NAMES)].to_numpy()
+    for matrix in (frame, frame[NAMES[::-1]], frame.reset_index(drop=True), array, np.triu(array), csr_array(array)):
+        assert list_couplings(make_plan(NAMES, matrix)) == expected
+
+
+@pytest.mark.parametrize(
+    ("matrix", "message"),
+    [
+        (np.ones((4, 2)), r"shape \(4, 2\)"),
+        (np.full((2, 2), "a"), "not numbers"),
+        (-np.ones((4, 4)), "0 - 1 has weight -1"),
+        (np.full((4, 4), np.nan), "0 - 1 has weight nan"),
+        (np.roll(np.eye(4), 1, axis=1), r"0 to 1 and not back; .* networkx\.DiGraph"),
+        (pd.DataFrame(np.ones((4, 4)), NAMES, NUMBERS), "one row and one column of the same name"),
+    ],
+)
+def test_a_wrong_matrix_is_refused(matrix, message):
+    with pytest.raises(ConfigError, match=message):
+        load({"topology": matrix})
+
+
+@pytest.mark.parametrize("convert", [nx.to_numpy_array, nx.to_pandas_adjacency, lambda _: nx.grid_2d_graph(1, 4)])
+def test_fit_and_simulate_take_matrices_and_grids(convert):
+    table = make_table(NAMES)
+    arrays = [(rows[["x"]].to_numpy(), rows.y.to_numpy()) for _, rows in table.groupby("task")]
+    options = {"target": "y", "task": "task", "algorithm": "laplacian", "folds": 2, "rounds": 5, "progress": False}
+    graphs = [nx.path_graph(4), convert(nx.path_graph(4))]
+    assert np.array_equal(*(dmtl.fit(table, topology=graph, **options).predict(table) for graph in graphs))
+    assert np.array_equal(*(dmtl.simulate(graph, arrays, "laplacian", rounds=3).models for graph in graphs))

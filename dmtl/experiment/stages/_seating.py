@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 
 __all__ = ["Seating", "Seats", "check_unnamed", "list_codes"]
 
+_GRID_POINT = re.compile(r"\(\d+(, \d+)+\)")
+"""The name of a node in a lattice of networkx. Like the numbers from 0 to n - 1, such names only count the nodes."""
+
 
 class Seats(NamedTuple):
     """The places of the tasks on a graph."""
@@ -106,8 +109,8 @@ class Seating:
             return Seats([index[key] for key in nodes.keys])
         if codes is None and len(names) == len(labels):
             return in_order
-        is_counted = are_counted(names)
         overlaps = not {*nodes.keys}.isdisjoint(tasks.keys)
+        is_counted = are_counted(names) or (not overlaps and all(map(_GRID_POINT.fullmatch, names)))
         if len(names) == len(labels) and (is_counted or not (overlaps or is_unique)):
             return _explain_positions(node_namings[0], tasks) if self._is_strict else in_order
         if self._is_strict or overlaps:

@@ -33,7 +33,7 @@ from dmtl.network.generators._margins import Choices, Rows, counts_up, without_m
 from dmtl.network.generators._matrix_market import ASK_DIRECTION, from_matrix_market, has_banner
 from dmtl.network.generators._r_names import are_r_defaults, spell_as_r
 
-__all__ = ["SOURCES", "TARGETS", "from_rows", "from_text"]
+__all__ = ["SOURCES", "TARGETS", "from_rows", "from_text", "read_matrix"]
 
 SOURCES = frozenset(("source", "from", "src", "u", "i", "node1", "nodea", "start", "origin", "sender", "tail"))
 TARGETS = frozenset(
@@ -138,13 +138,7 @@ def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") ->
     if choices.form != "links" and (matrix := _matrix(rows, separator, choices)):
         if choices.strict and choices.form == "auto":
             check_matrix(rows)
-        if choices.strict and choices.directed is None:
-            _check_equal_weights(*matrix)
-        graph = _from_matrix(*matrix, choices.directed)
-        if choices.by_names and are_r_defaults(matrix[0]):
-            nx.set_node_attributes(graph, {name: name[1:] for name in graph}, "label")
-            graph.graph["aliases"] = [{name: name for name in graph}]
-        return graph
+        return read_matrix(*matrix, choices)
     if choices.form == "matrix":
         raise ValueError("a matrix is square, with the same names above and before its numbers or none")
     graph = nx.DiGraph() if choices.directed else nx.Graph()
@@ -179,6 +173,17 @@ def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") ->
     for u, v, weight in links:
         if not graph.has_edge(u, v):
             graph.add_edge(u, v, **({"weight": weight} if weight else {}))
+    return graph
+
+
+def read_matrix(names: list[str], matrix: Mat, choices: Choices) -> Any:
+    """Return the graph of an adjacency matrix; raise ValueError if the direction of its links is open."""
+    if choices.strict and choices.directed is None:
+        _check_equal_weights(names, matrix)
+    graph = _from_matrix(names, matrix, choices.directed)
+    if choices.by_names and are_r_defaults(names):
+        nx.set_node_attributes(graph, {name: name[1:] for name in graph}, "label")
+        graph.graph["aliases"] = [{name: name for name in graph}]
     return graph
 
 

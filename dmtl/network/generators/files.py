@@ -6,7 +6,7 @@ import gzip
 import pathlib
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
 from math import isfinite
@@ -26,7 +26,7 @@ from dmtl.network.generators._neighbour_lists import from_neighbour_rows, from_n
 from dmtl.network.generators._pajek import from_pajek
 from dmtl.network.generators.common import GraphGenerator, order_labels
 
-__all__ = ["File", "bundled", "bundled_sources"]
+__all__ = ["File", "bundled", "bundled_sources", "list_simple_links", "read_weight"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,14 +190,23 @@ def _number_nodes(raw: Any, path: str, weighted: bool, clean: Callable[[str], st
     graph.add_nodes_from((rank[node], {"label": label}) for node, label in labels.items())
     if aliases := raw.graph.get("aliases"):
         graph.graph["aliases"] = [[clean(names[node]) for node in labels] for names in aliases]
-    for u, v, data in raw.edges(data=True):
-        if rank[u] != rank[v] and not graph.has_edge(rank[u], rank[v]):
-            weight = _weight(data, f"'file:{path}': the link {u} - {v}") if weighted else {}
-            graph.add_edge(rank[u], rank[v], **weight)
+    for u, v, data in list_simple_links(raw):
+        weight = read_weight(data, f"'file:{path}': the link {u} - {v}") if weighted else {}
+        graph.add_edge(rank[u], rank[v], **weight)
     return graph
 
 
-def _weight(data: Mapping[str, Any], where: str) -> dict[str, float]:
+def list_simple_links(graph: Any) -> Iterator[tuple[Any, Any, dict[str, Any]]]:
+    """Yield the links with their attributes, leaving out self-loops and all but the first of a repeated link."""
+    seen = set()
+    for source, target, attributes in graph.edges(data=True):
+        if source != target and (source, target) not in seen:
+            seen.add((source, target))
+            yield source, target, attributes
+
+
+def read_weight(data: Mapping[str, Any], where: str) -> dict[str, float]:
+    """Return the checked weight among the attributes of a link, if it has one."""
     if "weight" not in data:
         return {}
     try:
@@ -205,9 +214,7 @@ def _weight(data: Mapping[str, Any], where: str) -> dict[str, float]:
     except (TypeError, ValueError):
         weight = float("nan")
     if not (isfinite(weight) and weight > 0):
-        raise ConfigError(
-            f"{where} has weight {data['weight']!r}. A weight is a finite number above 0: correct the file."
-        )
+        raise ConfigError(f"{where} has weight {data['weight']!r}. A weight is a finite number above 0: correct it.")
     return {"weight": weight}
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from dmtl._inputs.text import list_some
 from dmtl.core.errors import ConfigError
-from dmtl.network.generators.common import GraphGenerator, are_counted, list_node_names, order_labels, renumber
+from dmtl.network.generators.common import GraphGenerator, are_counted, list_node_names
 from dmtl.network.weights import links_of
 
 if TYPE_CHECKING:
@@ -17,23 +17,19 @@ __all__ = ["GivenGraph"]
 
 
 class GivenGraph(GraphGenerator):
-    """A graph whose nodes are the ranks 0 .. n-1, or the names or numbers of tasks.
+    """A graph whose nodes are the ranks 0 .. n-1, or have the names or numbers of tasks.
 
-    As in a file, whole numbers become ranks in ascending order, and other names in the order of the graph.
+    As in a file, nodes that are whole numbers are counted in ascending order, and others in the order of the graph.
     """
 
     def __init__(self, graph: nx.Graph | nx.DiGraph) -> None:
-        """Raise ConfigError for nodes that are neither texts nor numbers."""
-        self._has_task_numbers = False
-        if set(graph) != set(range(len(graph))) and all(isinstance(node, str | Real) for node in graph):
-            labels = order_labels({node: _spell(node) for node in graph})
-            is_numbered = any(isinstance(node, Real) or node.isdecimal() for node in graph)
-            self._has_task_numbers = is_numbered and not are_counted([*labels.values()])
-            graph = renumber(graph, [*labels])
-            for rank, label in enumerate(labels.values()):
-                graph.nodes[rank]["label"] = label
-        links_of(graph)
-        self._graph = graph
+        """Raise ConfigError for a graph without nodes."""
+        from dmtl.network.generators._objects import number_graph, spell_node  # It loads the readers of files.
+
+        is_numbered = any(isinstance(node, Real) or str(node).isdecimal() for node in graph)
+        self._has_task_numbers = is_numbered and not are_counted([*map(spell_node, graph)])
+        self._graph = number_graph(graph)
+        links_of(self._graph)
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph | nx.DiGraph:
         if ranks not in (None, len(self._graph)):
@@ -49,8 +45,3 @@ class GivenGraph(GraphGenerator):
                 f"the graph has the nodes {list_some(list_node_names(self._graph), 4)}, and the tasks have no names to "
                 f"match. Number the nodes from 0 to {len(self._graph) - 1} in the order of the tasks."
             )
-
-
-def _spell(node: str | Real) -> str:
-    """Return the name of a node. pandas turns whole numbers into floats when it reads them beside weights."""
-    return str(node) if isinstance(node, str) else str(node).removesuffix(".0")

@@ -1,0 +1,96 @@
+"""Read graphs of networkx and adjacency matrices by the rules for graph files.
+
+Unlike a file, a graph of networkx keeps its other attributes, because the user's mixing weights may depend on them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from numbers import Real
+from typing import Any
+
+import networkx as nx
+import numpy as np
+
+from dmtl._inputs.text import list_names, tidy
+from dmtl.core.errors import ConfigError
+from dmtl.core.types import Mat
+from dmtl.network.generators._link_tables import read_matrix
+from dmtl.network.generators._margins import Choices
+from dmtl.network.generators._marked_up import choose_names
+from dmtl.network.generators._matrix_market import ASK_DIRECTION
+from dmtl.network.generators.common import order_labels, renumber
+from dmtl.network.generators.files import list_simple_links, read_weight
+
+__all__ = ["convert_matrix", "number_graph", "spell_node"]
+
+_ASK_FOR_DIGRAPH = "make it symmetric, or give networkx.DiGraph(matrix) for links from rows to columns"
+
+
+def number_graph(given: nx.Graph | nx.DiGraph) -> nx.Graph | nx.DiGraph:
+    """Return the graph on the nodes 0 to n - 1, without repeated links, and with the names of the nodes as labels."""
+    graph = _merge_links(given) if given.is_multigraph() else given.copy()
+    identifiers = order_labels({node: spell_node(node) for node in graph})
+    are_ranks = set(graph) == set(range(len(graph)))
+    for node, attributes in graph.nodes(data=True):
+        attributes.setdefault("label", identifiers[node])
+    choose_names(graph, Choices())
+    if are_ranks and not graph.graph["aliases"] and not given.is_multigraph():
+        return given
+    if not are_ranks:
+        graph.graph["aliases"].append(identifiers)
+    return renumber(graph, [*identifiers])
+
+
+def spell_node(node: Hashable) -> str:
+    """Return the name of a node. pandas turns whole numbers into floats when it reads them beside weights."""
+    return str(node).removesuffix(".0") if isinstance(node, Real) else str(node)
+
+
+def convert_matrix(given: Any) -> nx.Graph:
+    """Return the graph of an array, a sparse matrix or a data frame. Raises ConfigError for a mistake."""
+    cells = np.asarray(given.toarray() if hasattr(given, "toarray") else given)
+    if cells.ndim != 2 or cells.shape[0] != cells.shape[1] or not cells.size:
+        raise ConfigError(
+            f"topology has the shape {cells.shape}, and an adjacency matrix is square. Put the names of a data frame's "
+            "rows into its index, or convert a list of links to a graph of networkx."
+        )
+    try:
+        matrix = cells.astype(np.float64)
+    except (TypeError, ValueError):
+        raise ConfigError("topology has entries that are not numbers. Give 0 for no link, or else a weight.") from None
+    names, matrix = _name_rows(given, matrix)
+    np.fill_diagonal(matrix, np.nan_to_num(matrix.diagonal()))
+    for row, column in np.argwhere(matrix != 0).tolist():
+        if row != column:
+            read_weight({"weight": matrix[row, column].item()}, f"topology: the link {names[row]} - {names[column]}")
+    try:
+        return _merge_links(read_matrix(names, matrix, Choices()))
+    except ValueError as error:
+        raise ConfigError(f"topology: {str(error).replace(ASK_DIRECTION, _ASK_FOR_DIGRAPH)}.") from None
+
+
+def _name_rows(given: Any, matrix: Mat) -> tuple[list[str], Mat]:
+    """Return the names of the rows, and the matrix with its columns in the same order."""
+    numbers = [*map(str, range(len(matrix)))]
+    rows, columns = (
+        [tidy(spell_node(name)) for name in getattr(given, axis, numbers)] for axis in ("index", "columns")
+    )
+    if {*rows} != {*columns} and numbers in (rows, columns):  # Only one axis has names.
+        rows = columns if rows == numbers else rows
+        columns = rows
+    if {*rows} != {*columns} or len({*rows}) < len(rows):
+        raise ConfigError(
+            f"topology has the rows {list_names(rows, 4)} and the columns {list_names(columns, 4)}. Give each node one "
+            "row and one column of the same name."
+        )
+    index = {name: number for number, name in enumerate(columns)}
+    return rows, matrix[:, [index[name] for name in rows]]
+
+
+def _merge_links(given: Any) -> Any:
+    graph = nx.DiGraph() if given.is_directed() else nx.Graph()
+    graph.graph.update(given.graph)
+    graph.add_nodes_from(given.nodes(data=True))
+    graph.add_edges_from(list_simple_links(given))
+    return graph
