@@ -203,7 +203,7 @@ def machine(facts: dict[str, Any], load: str) -> str:
 def computer(load: str) -> str:
     """Return the line of ``machine`` without MPI."""
     return (
-        f"{os.cpu_count()} cores ({_processor()}), load average before {load}, Python {platform.python_version()}, "
+        f"{os.cpu_count()} cores ({name_processor()}), load average before {load}, Python {platform.python_version()}, "
         f"numpy {np.__version__}"
     )
 
@@ -225,7 +225,7 @@ def facts() -> dict[str, str]:
     return {"mpi4py": mpi4py.__version__, "library": MPI.Get_library_version().split(",")[0].split("\n")[0].strip("\0")}
 
 
-def _processor() -> str:
+def name_processor() -> str:
     try:
         lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
     except OSError:

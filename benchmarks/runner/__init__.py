@@ -1,0 +1,1 @@
+"""The program behind ``make benchmarks``: it runs scripts, stores their tables, and fills the pages."""
