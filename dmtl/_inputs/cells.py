@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from enum import IntEnum
 
-__all__ = ["GAPS", "MARKED", "NUMBERS", "Kind", "is_quantity", "kind_of", "plain"]
+__all__ = ["GAPS", "MARKED", "NUMBERS", "Kind", "is_date", "is_quantity", "kind_of", "plain"]
 
 
 class Kind(IntEnum):
@@ -94,6 +94,17 @@ def plain(text: str, kind: int, mark: str) -> str:
     if kind == Kind.COMMA or (kind == Kind.EITHER and mark == ","):
         return text.replace(".", "").replace(",", ".")
     return text.replace(",", "")
+
+
+def is_date(text: str) -> bool:
+    """Return whether a cell names a day, week, month or quarter of some year, perhaps with a time."""
+    month = r"(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*\.?"
+    forms = (
+        r"(1[6-9]|2[01])\d\d([-/.]\d\d?[-/.]\d\d?|[-/]\d\d|[- ]?[QWM]\d\d?|\d{4}(?=T))",
+        r"\d\d?[-/.] ?\d\d?[-/.] ?(\d\d){1,2}|\d\d?/(19|20)\d\d",
+        rf"(\d\d?[-. ]*)?{month}[- ]?(\d\d?,? )?(\d\d){{1,2}}",
+    )
+    return bool(re.fullmatch(rf"({'|'.join(forms)})([T ,]+\d.*)?", text, re.IGNORECASE))
 
 
 def is_quantity(text: str) -> bool:

@@ -31,6 +31,10 @@ _BLOCK_NUMBERS = 2**16
 """numbers of all ranks that are sorted at once; those of all features would take several times their own memory"""
 _ROUNDING = 1e-10
 """deviations below this share of the mean are those of a constant feature"""
+_SINGLE_ROUNDING = 2.0**-23
+"""The same for numbers of which some have passed through single precision."""
+_LARGEST_SINGLE_ROUNDING = 1e-4
+"""A larger deviation is taken as real, like that of the seconds in a timestamp."""
 _DISPUTED = 100.0
 """ratio of two variances beyond which they are not of the same scale"""
 _OTHER_UNITS = 1e4
@@ -62,7 +66,7 @@ def statistics(x: Mat) -> Statistics:
     return Statistics(*moments(x))
 
 
-def common_scale(ranks: Sequence[Statistics], robust: bool = True) -> Scale | None:
+def common_scale(ranks: Sequence[Statistics], robust: bool = True, strict: bool = False) -> Scale | None:
     """Return the scale on which all ranks agree, from the numbers that they exchanged; None without an honest majority.
 
     The mean is the median over ranks of their means, feature by feature. The variance is the median of their variances
@@ -73,6 +77,8 @@ def common_scale(ranks: Sequence[Statistics], robust: bool = True) -> Scale | No
     Of a feature that is constant on some ranks, the ranks on which it varies decide, and these may be few. If
     ``robust``, those of them have no say whose other features are in other units. Where the rest are split evenly
     between two scales, the one nearer to the feature's own unit is taken, so that neither side decides alone.
+    If ``strict``, a feature that varies only by the rounding of single precision counts as constant. Larger variation
+    always counts: a majority that varies little cannot be told from honest ranks with a small unit beside some liars.
 
     Ours: the two medians in place of the moments of all rows, which a single Byzantine rank can move at will.
     """
@@ -86,7 +92,7 @@ def common_scale(ranks: Sequence[Statistics], robust: bool = True) -> Scale | No
         mean[block] = np.where(np.isnan(means).all(axis=0), 0.0, _middles(means)[0])
         if not np.isfinite(mean[block]).all():
             return None
-        variances = _add_offsets(means, own_variances, mean[block])
+        variances = _add_offsets(means, own_variances, mean[block], strict)
         varying = _keep_varying(variances)
         median = _middles(variances)[0]
         variance[block] = np.where(median > 0, median, np.nan_to_num(_middles(varying)[0], nan=1.0))
@@ -98,7 +104,7 @@ def common_scale(ranks: Sequence[Statistics], robust: bool = True) -> Scale | No
         has_other_units |= ((ratios > _OTHER_UNITS) | (ratios < 1 / _OTHER_UNITS)).any(axis=1)
     for block in blocks if robust else ():
         if (columns := partly_constant[block]).any():
-            votes = _keep_varying(_add_offsets(*_stack(ranks, block), mean[block]))[:, columns]
+            votes = _keep_varying(_add_offsets(*_stack(ranks, block), mean[block], strict))[:, columns]
             votes[has_other_units] = np.nan
             variance[block][columns] = _choose_variances(votes, variance[block][columns])
     return Scale(mean, np.sqrt(variance))
@@ -169,12 +175,19 @@ def _keep_varying(variances: Mat) -> Mat:
     return np.where((variances > 0) & np.isfinite(variances), variances, np.nan)
 
 
-def _add_offsets(means: Mat, own_variances: Mat, mean: Vec) -> Mat:
+def _add_offsets(means: Mat, own_variances: Mat, mean: Vec, strict: bool = False) -> Mat:
     """Return variances (n, p) around a common ``mean``, from those around the ranks' own ``means``."""
     with np.errstate(invalid="ignore", over="ignore"):  # false numbers may be infinite
         variances: Mat = own_variances + (means - mean) ** 2
-    variances[variances <= (_ROUNDING * mean) ** 2] = 0.0
+    variances[variances <= (_bound_rounding(mean) if strict else _ROUNDING * mean) ** 2] = 0.0
     return variances
+
+
+def _bound_rounding(mean: Vec) -> Vec:
+    """Return the largest deviations that rounding explains in constant features with these values."""
+    size = np.abs(mean)
+    bound: Vec = np.maximum(_ROUNDING * size, np.minimum(_SINGLE_ROUNDING * size, _LARGEST_SINGLE_ROUNDING))
+    return bound
 
 
 def _choose_variances(votes: Mat, median: Vec) -> Vec:
@@ -215,8 +228,14 @@ def with_targets(data: Dataset, level: float, unit: float) -> Dataset:
     return replace(data, y=y, held_y=held_y, test_y=test_y, truth=truth, level=level, unit=unit)
 
 
-def own_scale(x: Mat) -> Scale:
-    """Return mean and standard deviation of the rows; a constant feature is only shifted, and sparse ones never are."""
+def own_scale(x: Mat, strict: bool = False, known: Statistics | None = None) -> Scale:
+    """Return mean and standard deviation of the rows; a constant feature is only shifted, and sparse ones never are.
+
+    If ``strict``, rounding is no variation. ``known`` describes the values before gaps were filled. Filled values
+    cannot make the unit smaller than that of the known ones.
+    """
     mean, variance = statistics(x)
     deviation = np.sqrt(variance)
-    return Scale(np.zeros_like(mean) if is_sparse(x) else mean, np.where(deviation > 0, deviation, 1.0))
+    measured = np.sqrt(known.variance) if known else deviation
+    unit = np.where(measured > (_bound_rounding(mean) if strict else 0), measured, 1.0)
+    return Scale(np.zeros_like(mean) if is_sparse(x) else mean, np.maximum(unit, deviation) if known else unit)

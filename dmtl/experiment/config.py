@@ -227,6 +227,8 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     curve_rows : int, default=0
         The size of each rank's samples of rows, on which a neural network is scored before the last round. With 0, all
         rows are used, unless `eval_every` is 0 too and ten such evaluations would be costly.
+    strict_scales : bool, default=True
+        Whether the scale of a feature ignores filled gaps and rounding errors. It is false in runs up to release 0.9.0.
 
     Raises
     ------
@@ -303,6 +305,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     test_set: Literal["own", "common"] = "own"
     truthful_scales: bool = False
     curve_rows: int = 0
+    strict_scales: bool = True
 
     def __post_init__(self) -> None:
         components = translate_components({key: spelled(key, getattr(self, key)) for key in _SPELLED})

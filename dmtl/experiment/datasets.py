@@ -364,10 +364,26 @@ class Datasets:
             return standardise(data, self._earlier_scale(rank))
         if self.config.standardise == "none":
             return data
-        return standardise(data, self._agree_on_scale() or self._measure_own_scale(data.x))
+        return standardise(data, self._agree_on_scale() or self._measure_own_scale(data.x, rank))
 
-    def _measure_own_scale(self, x: Mat) -> Scale:
-        return (pixel_scale([statistics(x)]) if self.pool.image_shape else None) or own_scale(x)
+    def _measure_own_scale(self, x: Mat, rank: int) -> Scale:
+        known = self._measure_without_gaps(rank) if self._ignores_gaps(rank) else None
+        strict = self.config.strict_scales
+        return (pixel_scale([statistics(x)]) if self.pool.image_shape else None) or own_scale(x, strict, known)
+
+    def _ignores_gaps(self, rank: int) -> bool:
+        """Return whether a rank has gaps that must be kept out of the scale."""
+        return self.config.strict_scales and not self.is_complete and _has_gaps(self.unscaled(rank))
+
+    def _measure_without_gaps(self, rank: int) -> Statistics:
+        """Return the statistics of a rank's known values. A filled gap would make a constant column vary slightly."""
+        known = self._describe_known(rank)
+        mean = np.where(known.count > 0, known.mean, self._filling(rank))
+        if not self.shift:
+            return Statistics(mean, known.variance)
+        # A shift needs whole rows, and the rank's own means add no variation to them.
+        data = filled(self.unscaled(rank), mean)
+        return statistics(self.shift.shifted(data, rank, len(self.rows), self.config.seed).x)
 
     def _raw_data(self, rank: int, test_rows: NDArray[np.int64] | None = None) -> Dataset:
         data = self.unscaled(rank, test_rows)
@@ -491,7 +507,9 @@ class Datasets:
         if scale:
             return scale, row
         data = self.unscaled(rank)
-        return self._measure_own_scale((filled(data, row) if row is not None and _has_gaps(data) else data).x), row
+        if row is not None and _has_gaps(data):
+            data = filled(data, row)
+        return self._measure_own_scale(data.x, rank), row
 
     def units(self, rank: int, y: Vec | None = None) -> tuple[float, float]:
         """Return the offset and the unit of a rank's targets; see ``Plan.units``.
@@ -515,7 +533,8 @@ class Datasets:
             return None
         if self.pool.image_shape:
             return pixel_scale(self._gather_feature_statistics())
-        scale = common_scale(self._gather_feature_statistics(), self.config.preprocessing == "robust")
+        is_robust = self.config.preprocessing == "robust"
+        scale = common_scale(self._gather_feature_statistics(), is_robust, self.config.strict_scales)
         # Centring would make sparse rows dense, and the intercept makes up for it.
         return scale._replace(mean=np.zeros_like(scale.mean)) if scale and is_sparse(self.pool.x) else scale
 
@@ -528,7 +547,11 @@ class Datasets:
 
         is_unchanged = self.is_complete and not self.shift
         local = self._unscaled_statistics if is_unchanged else self._measure(self._raw_data, lambda data: data.x)
-        gather = self._send_statistics("features", self.pool.x.shape[1], local, is_measured)
+
+        def measure(rank: int) -> Statistics:
+            return self._measure_without_gaps(rank) if self._ignores_gaps(rank) else local(rank)
+
+        gather = self._send_statistics("features", self.pool.x.shape[1], measure, is_measured)
         return [Statistics(*answer) for answer in gather()]
 
     @once

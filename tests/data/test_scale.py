@@ -22,7 +22,7 @@ def ranks(seed, count):
 def test_a_minority_of_liars_leaves_the_scale_within_what_honest_ranks_say(claim, honest, liars):
     true = ranks(0, honest)
     for variance in (claim, np.inf, 0.0):
-        scale = common_scale([Statistics(np.full(3, claim), np.full(3, variance))] * liars + true)
+        scale = common_scale([Statistics(np.full(3, claim), np.full(3, variance))] * liars + true, strict=True)
         means = np.array([rank.mean for rank in true])
         assert (means.min(axis=0) <= scale.mean).all()
         assert (scale.mean <= means.max(axis=0)).all()
@@ -127,3 +127,29 @@ def test_disputes_and_warnings_do_not_depend_on_the_blocks_of_features(monkeypat
     assert f"{column_name(pool, 1)!r} is on another scale in 'e' than" in warning
     tables[:5, :, 0] += 1e9
     assert is_disputed([*map(statistics, tables)])
+
+
+def plan_rare_column(tmp_path, usual, odd, **settings):
+    """Plan five sites. The column varies at the first, and at each other site one cell differs from the usual one."""
+    pytest.importorskip("pandas")
+    cells = [[usual + 1] * 5 + [usual] * 15] + [[odd] + [usual] * 19] * 4
+    rows = [f"s{task},{cell},{row}.5" for task, column in enumerate(cells) for row, cell in enumerate(column)]
+    (tmp_path / "t.csv").write_text("\n".join(["task,rare,y", *rows]))
+    return plan(load({"data": f"{tmp_path / 't.csv'},missing=shrunk", "test": 0, **settings}))
+
+
+@pytest.mark.parametrize(("standardise", "unit"), [("common", 0.5), ("own", 1.0)])
+@pytest.mark.parametrize(("usual", "odd"), [(0, ""), (0.1, ""), (0.1, float(np.float32(0.1)))])
+def test_filled_gaps_and_rounding_set_no_scale_except_in_stored_runs(tmp_path, usual, odd, standardise, unit):
+    planned = plan_rare_column(tmp_path, usual, odd, standardise=standardise)
+    assert planned.scaling(1)[0].deviation == pytest.approx(unit)
+    assert np.abs(planned.dataset(1).x).max() < 0.1
+    stored = plan_rare_column(tmp_path, usual, odd, standardise=standardise, format=9)
+    assert stored.scaling(1)[0].deviation < 0.01
+
+
+@pytest.mark.parametrize(("mean", "deviation"), [(1.7e9, 20.0), (0.0, 1e-20), (53.0, 1e-4)])
+def test_small_but_real_variation_keeps_its_scale_against_a_minority(mean, deviation):
+    honest = Statistics(np.array([mean]), np.array([deviation**2]))
+    liar = honest._replace(variance=np.array([0.25]))
+    assert common_scale([honest] * 5 + [liar] * 4, strict=True).deviation / deviation == pytest.approx(1)

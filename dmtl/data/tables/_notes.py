@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import NUMBERS, kind_of
+from dmtl._inputs.cells import NUMBERS, is_date, kind_of
 from dmtl._inputs.text import list_names
 from dmtl.data.tables._categories import CODES
 from dmtl.data.tables.columns import Seen
@@ -62,5 +62,10 @@ def _describe_categories(name: str, texts: Sequence[str], count: Seen, how: Read
     if word := next((word for word in ("NA", "None") if word in texts), ""):
         as_gap = advise("data.gaps", (*how.gaps, word), "; {} makes it a missing value")
         yield f"{word} is a category of {name!r}" + as_gap
-    if len(texts) > max(CODES, 0.9 * (count.texts + count.numbers)):
+    if len(texts) > 1 and all(map(is_date, texts)):
+        yield (
+            f"each date in {name!r} is a category, so the error on other dates can be far above the measured one"
+            + advise("data.drop", (*how.drop, name), "; {} leaves them out")
+        )
+    elif len(texts) > max(CODES, 0.9 * (count.texts + count.numbers)):
         yield f"nearly every row has its own {name!r}" + advise("data.drop", (*how.drop, name), "; {} leaves that out")

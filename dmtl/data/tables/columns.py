@@ -9,7 +9,7 @@ import msgspec
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl._inputs.cells import GAPS, MARKED, NUMBERS, Kind, is_quantity, kind_of, plain
+from dmtl._inputs.cells import GAPS, MARKED, NUMBERS, Kind, is_date, is_quantity, kind_of, plain
 from dmtl._inputs.text import folded
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask, Vec
@@ -219,6 +219,8 @@ def _advise_on_text(table: Table, name: str, how: Reading, cell: str, gap_advice
     if name in how.targets:
         as_classes = advise("data.text", as_text, " If the targets are classes, give {}.")
         return ", which is no number. Correct it." + gap_advice + as_classes
+    if is_date(cell):  # As categories, dates would let each task learn its test days from the other tasks.
+        return ", a date. Convert it to a number, or " + drop
     if seen(table, name, how._replace(rules=Rules(), text=())).numbers or kind_of(cell) == Kind.ERROR:
         as_categories = advise("data.text", as_text, " If all are categories, give {}.")
         return ", among numbers. Correct it." + gap_advice + as_categories + " Or " + drop
