@@ -14,13 +14,13 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.node import Node
 from dmtl.core.random import Purpose, stream
 from dmtl.experiment._checked_run import tasks_of
+from dmtl.experiment._defence._neural_screen import NETWORK_LOSSES
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.tasks.least_squares import LeastSquaresTask
 from dmtl.tasks.linear import LinearTask
 
 __all__ = ["NETWORK_LOSSES", "plan_local", "score_alone"]
 
-NETWORK_LOSSES = ("cnn", "mlp", "torch")
 _SAMPLED_RANKS = 100
 _BATCHED_NUMBERS = 500_000
 """Least squares is fitted in batches, for as many more ranks as have this many numbers in their Gram matrices."""

@@ -21,6 +21,7 @@ class _Format9(DefenceRules):
     checks_payload = False
     honours_held_out = False
     solves_locally = False
+    clips_neural_networks = False
     fixes_tuned_length = False
 
 

@@ -365,6 +365,7 @@ class Peer:
         return {
             "averages": self.averages,
             "earlier_auto": self._has_earlier_auto,
+            "auto_screen_clips": True,
             "lanes": {str(key): dict(state) for key, state in channels.items()},
             "models": self._models.state_dict(),
             "optimizers": self._optimizers.state_dict(),
@@ -392,6 +393,8 @@ class Peer:
             self._method = self._method.revert_choice()
             self._models.coupling = self._method
             self._optimizers.set_coupling(self._method)
+        if self.rank == 0:
+            warn(_describe_changed_screen(saved, self._backend.settings))
         self._scheduler.saved_channels = {int(key): channel for key, channel in saved.get("lanes", {}).items()}
         self._models.load_state_dict(saved.get("models", {}))
         self._optimizers.load_state_dict(saved.get("optimizers", []))
@@ -634,6 +637,16 @@ def _report_following(peer: Peer) -> None:
     if following:
         sys.stderr.write(f"dmtl: {following}\n")  # A single write keeps the lines of several ranks apart.
     warn([doubt] if doubt else [])
+
+
+def _describe_changed_screen(saved: Mapping[str, Any], settings: Mapping[str, Any]) -> list[str]:
+    """Return a warning if ``screen="auto"`` had other rules when a state was saved."""
+    if "lanes" not in saved or "auto_screen_clips" in saved or {"name": "auto"} not in settings.get("screen", ()):
+        return []
+    return [
+        "this state was saved by release 0.9.0 or earlier, and screen='auto' may now choose another screen. To keep "
+        "the former one, name it, as in screen='median'."
+    ]
 
 
 def close_at_exit(peer: Peer) -> None:

@@ -118,7 +118,8 @@ def without_farthest(distance: NDArray[np.float64], weights: Vec, drop: float) -
     nearer, reached = distance < border * (1 - _EQUAL), distance <= border * (1 + _EQUAL)
     before = np.concatenate(([0.0], within))
     inside = before[np.count_nonzero(nearer)]
-    rest = (left - inside) / (before[np.count_nonzero(reached)] - inside)
+    with np.errstate(divide="ignore", invalid="ignore"):  # A local vector of NaN, which the node then reports.
+        rest = (left - inside) / (before[np.count_nonzero(reached)] - inside)
     return np.where(nearer, 1.0, reached * np.where(rest > 1 - _EQUAL, 1.0, rest))
 
 

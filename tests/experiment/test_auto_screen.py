@@ -37,7 +37,7 @@ def plan(**settings):
         ({"algorithm": "pdmm:screened=false"}, "average", 0),
         ({"algorithm": "local", "screen": "ubar"}, "ubar", 0),
         ({"algorithm": "scaffold-gossip"}, "median", 0),
-        ({"algorithm": "diffusion:0.1", "task": "mlp"}, "median", 0),
+        ({"algorithm": "diffusion:0.1", "task": "mlp"}, "cs-plus", 0),
         ({"data": "exam", "tasks": "44-49"}, "median", 0),  # One of these schools has two pupils.
         ({"partition": "iid", "topology": "ring"}, "median", 0),
         ({"partition": "iid", "topology": "star"}, "gate-cap-anchor", 0.3),

@@ -4,7 +4,8 @@ A method with a screened form takes that form. One that then asks no screen gets
 stores the choice and not ``auto``.
 
 A real network does not know its attackers, so the choice does not depend on those that a benchmark injects. It takes a
-screen that needs no count, or one whose budget is a fifth of the neighbours.
+screen that needs no count, or one whose budget is a fifth of the neighbours. ``_neural_screen`` chooses for neural
+networks.
 """
 
 from __future__ import annotations
@@ -30,12 +31,15 @@ from dmtl.experiment.specs import Spec, make_screen
 from dmtl.experiment.stages.network import Network
 
 __all__ = [
+    "ASSUMED_SHARE",
     "JUDGING_SCREEN",
     "DefenceRules",
     "Judging",
     "asks_screen",
     "assess_judging",
     "is_auto",
+    "suits_network",
+    "takes_screen",
 ]
 
 JUDGING_SCREEN = "gate-cap-anchor"
@@ -44,7 +48,7 @@ _EQUAL_PARTITIONS = ("iid", "quantity-skew")
 _LOSSES_OF_NUMBERS = ("least-squares", "poisson", "negative-binomial")
 _LOOSE_TIE = 0.01
 """The tie for 'laplacian'. The default would keep it from learning along directions in which the rows vary little."""
-_ASSUMED_SHARE = 0.2
+ASSUMED_SHARE = 0.2
 """The share of a rank's neighbours that a budget is set to withstand."""
 
 
@@ -81,6 +85,8 @@ class DefenceRules:
     """Whether ``auto`` lets a method solve its local problem in each round."""
     fixes_tuned_length = True
     """Whether a run with ``auto`` and ``--tune`` has a fixed length, as one without ``--tune`` has."""
+    clips_neural_networks = True
+    """Whether ``auto`` has a choice of its own for neural networks."""
 
     def have_different_tasks(self, config: Config, has_natural_tasks: bool) -> bool:
         """Return whether the ranks are best served by different models. ``config`` has its partition filled in."""
@@ -99,8 +105,7 @@ class DefenceRules:
         """Return the screens that ``auto`` may stand for, beginning with the one that costs honest ranks least."""
         if self.is_blind:
             network = network._replace(byzantine={})
-        defends_itself = method.self_contained or method._preferred_screen == "average"
-        if defends_itself or not asks_screen(method, self.describe_graph(network)):
+        if not takes_screen(method, self.describe_graph(network)):
             return [{"name": "average"}]
         screen = self.choose_outright(config)
         if self.checks_payload:  # An anchor would add the first gradient to every later one.
@@ -119,7 +124,7 @@ class DefenceRules:
             if judging is not Judging.IMPOSSIBLE or name != JUDGING_SCREEN
         ]
         # The median runs on any graph, and withstands as many attackers as any screen that counts them.
-        return [spec for spec in candidates if _suits_network(spec, config, method, network)] or [{"name": "median"}]
+        return [spec for spec in candidates if suits_network(spec, config, method, network)] or [{"name": "median"}]
 
     def choose_outright(self, config: Config) -> Spec | None:
         """Return the screen of a run for which no others need to be tried, or None."""
@@ -133,7 +138,7 @@ class DefenceRules:
     def choose_budget(self, network: Network) -> int:
         """Return the number of Byzantine neighbours that a screen is set to withstand."""
         degrees = (len(network.topology.sources(rank)) for rank in range(network.topology.size))
-        return max(ceil(_ASSUMED_SHARE * min(degrees)), 1)
+        return max(ceil(ASSUMED_SHARE * min(degrees)), 1)
 
     def substitute(self, name: str) -> str:
         """Return the screen that is tried in place of a ranked one. The median needs no count of the attackers."""
@@ -157,6 +162,12 @@ def asks_screen(method: Method, info: GraphInfo) -> bool:
     return Needs.UNSCREENED not in find_screened_needs(method, info)
 
 
+def takes_screen(method: Method, info: GraphInfo) -> bool:
+    """Return whether ``auto`` gives a screen to a method, which it does not if that has a defence of its own."""
+    defends_itself = method.self_contained or method._preferred_screen == "average"
+    return not defends_itself and asks_screen(method, info)
+
+
 def _rank_screens(config: Config, method: Method, network: Network, tasks_differ: bool, judging: Judging) -> list[str]:
     """Return the names of the screens that suit a method, the best first."""
     bounds_itself = Needs.EDGEWISE in method.needs
@@ -177,7 +188,8 @@ def _rank_screens(config: Config, method: Method, network: Network, tasks_differ
     return names
 
 
-def _suits_network(spec: Spec, config: Config, method: Method, network: Network) -> bool:
+def suits_network(spec: Spec, config: Config, method: Method, network: Network) -> bool:
+    """Return whether every rank has enough neighbours for a screen that follows the user's pre-screens."""
     try:
         screen = make_screen([*with_budget([*config.screen[:-1], {"name": "average"}])[:-1], spec])
     except CompatibilityError:  # A pre-screen does not go with it.

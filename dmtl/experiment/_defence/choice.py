@@ -10,6 +10,7 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method
 from dmtl.experiment._checked_run import Plan, settings_of, tasks_of, vary, with_settings
 from dmtl.experiment._decisions import Settings
+from dmtl.experiment._defence._neural_screen import choose_neural_screen
 from dmtl.experiment._defence.auto_screen import (
     JUDGING_SCREEN,
     Judging,
@@ -41,13 +42,20 @@ def decide_screen(
         plan = complete_plan(settings)
         guarantee = assess_guarantee(plan) if plan.byzantine else Guarantee()
         return _add_guarantee(plan, guarantee, "--screen auto looks for one that holds.")
-    judging = Judging.SOUND if situation.can_hold_out else Judging.IMPOSSIBLE
-    screen, plan, guarantee = _try_candidates(settings, method, situation, judging, complete_plan)
-    if screen["name"] == "average":
+    if parts := choose_neural_screen(settings.config, method, situation):
+        plan = complete_plan(settings.spell_out(screen=[*settings.config.screen[:-1], *parts]))
+        guarantee = assess_guarantee(plan)
+        advice = "For a neural network, --screen auto chooses by measured errors."
+    else:
+        judging = Judging.SOUND if situation.can_hold_out else Judging.IMPOSSIBLE
+        screen, plan, guarantee = _try_candidates(settings, method, situation, judging, complete_plan)
+        parts = [screen]
+        advice = "No other screen has a bound here."
+    if parts[-1]["name"] == "average":
         settings = settings_of(plan).decide("screen", plan.config.screen, "the method does not use a screen.")
     else:
-        settings = settings_of(plan).decide("screen", plan.config.screen, _explain(screen, guarantee), Notice.NOTE)
-    return _add_guarantee(with_settings(plan, settings), guarantee, "No other screen has a bound here.")
+        settings = settings_of(plan).decide("screen", plan.config.screen, _explain(parts, guarantee), Notice.NOTE)
+    return _add_guarantee(with_settings(plan, settings), guarantee, advice)
 
 
 def _try_candidates(
@@ -99,9 +107,13 @@ def _add_guarantee(plan: Plan, guarantee: Guarantee, advice: str) -> Plan:
     return vary(plan, warnings=warnings, guarantee=guarantee.bound, weakness=guarantee.weakness)
 
 
-def _explain(screen: Spec, guarantee: Guarantee) -> str:
+def _spell(screen: Spec) -> str:
     options = ",".join(f"{key}={value}" for key, value in screen.items() if key != "name")
-    name = f"{screen['name']}:{options}" if options else screen["name"]
+    return f"{screen['name']}:{options}" if options else str(screen["name"])
+
+
+def _explain(parts: list[Spec], guarantee: Guarantee) -> str:
+    name = "+".join(map(_spell, parts))
     if guarantee.bound:
         return f"--screen auto chose {name}: {guarantee.bound}."
     return f"--screen auto chose {name}, without a guarantee: {guarantee.weakness}."

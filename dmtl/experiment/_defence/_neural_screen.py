@@ -1,0 +1,95 @@
+"""The screen that ``--screen auto`` gives to neural networks: a gate, and then a clipped average.
+
+A median of each parameter discards what only a few ranks have learnt, such as a rare class. A clipped average keeps it.
+Clipping alone would let a distant message pull as hard as an honest one, so the gate first removes such messages.
+
+A large budget costs honest ranks little, because their models are about equally far from each other. With a small one,
+attackers inside the gate set the clipping radius, and can make the models diverge. But the gate turns a rejected
+message into a distance of 0, and 'cs-plus' stops mixing unless twice its budget remain. Its budget is therefore a third
+of the neighbours. The radius of 'self-centred-clipping' shrinks gradually instead, which suits few or missing messages.
+
+None of these screens bounds an attack over a whole run. ``benchmarks/robustness/neural_screens.py`` measures them.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from dmtl.core._needs import Payload
+from dmtl.core.types import Method, Needs
+from dmtl.experiment._defence.auto_screen import ASSUMED_SHARE, suits_network, takes_screen
+from dmtl.experiment._defence.budget import bind_screened
+from dmtl.experiment._defence.payload import find_payload, sends_unknown_vectors
+from dmtl.experiment._situation import Situation
+from dmtl.experiment.config import Config
+from dmtl.experiment.specs import Spec
+from dmtl.experiment.stages.network import Network
+from dmtl.tasks.rows import NetworkTask
+
+__all__ = ["NETWORK_LOSSES", "choose_neural_screen"]
+
+NETWORK_LOSSES = ("cnn", "mlp", "torch")
+_OWN_LOOP = "dmtl.peer.pieces:OwnModel"
+_UNSUITED_METHODS = ("ifca", "mgda")
+"""The methods whose measured errors are several times as large with a gate and clipping as with the median."""
+_SAMPLED_ROUNDS = 21
+
+
+def choose_neural_screen(config: Config, method: Method, situation: Situation) -> list[Spec]:
+    """Return the parts of the screen that replace ``auto``, or an empty list if the general rules apply."""
+    if not (situation.rules.clips_neural_networks and _is_neural(config, situation)):
+        return []
+    network = situation.network._replace(byzantine={})
+    if config.algorithm["name"] in _UNSUITED_METHODS or not _averages_models(method, situation, network):
+        return []
+    named = {spec["name"] for spec in config.screen[:-1]}
+    parts = [spec for spec in _choose_for_graph(network) if spec["name"] not in named]
+    return parts if parts and suits_network(parts[-1], config, method, network) else []
+
+
+def _is_neural(config: Config, situation: Situation) -> bool:
+    if situation.tasks:
+        return all(isinstance(task, NetworkTask) or len(task.layers) > 1 for task in situation.tasks)
+    return (config.task or {}).get("name") in (*NETWORK_LOSSES, _OWN_LOOP)
+
+
+def _averages_models(method: Method, situation: Situation, network: Network) -> bool:
+    """Return whether a method is defended by a screened average of its neighbours' models."""
+    info = situation.rules.describe_graph(network)
+    if not takes_screen(method, info):
+        return False
+    bound = bind_screened(method, info)
+    if Needs.EDGEWISE in bound.needs or bound.exposure() or sends_unknown_vectors(bound, network.topology):
+        return False
+    return find_payload(bound, network.topology) is not Payload.OTHER
+
+
+def _choose_for_graph(network: Network) -> list[Spec]:
+    degrees = _count_usual_neighbours(network)
+    if min(degrees) < 2:  # Each screen below would leave a rank with a single neighbour to learn alone.
+        return []
+    has_all_messages = not (network.changing or network.conditions.incomplete)
+    if has_all_messages and (weighted_degree := _find_least_weighted_degree(network)) >= 5:
+        name = "cs-plus"
+        budget = max(weighted_degree // 3, 2)
+    else:
+        name = "self-centred-clipping"
+        budget = min(degrees) // 2
+    if budget / max(degrees) < ASSUMED_SHARE:  # All ranks have the same budget, which would be too small for a hub.
+        return [{"name": "geometric-median"}]
+    return [{"name": "gate"}, {"name": name, "b": budget}]
+
+
+def _count_usual_neighbours(network: Network) -> list[int]:
+    """Return each rank's degree, which on a time-varying graph is the median over the first rounds."""
+    ranks = range(network.topology.size)
+    if not (changing := network.changing):
+        return [len(network.topology.sources(rank)) for rank in ranks]
+    draws = [[changing.row(rank, round).receives.sum() for rank in ranks] for round in range(_SAMPLED_ROUNDS)]
+    return [int(degree) for degree in np.median(draws, axis=0)]
+
+
+def _find_least_weighted_degree(network: Network) -> int:
+    """Return the least total weight of a rank's neighbours in units of its heaviest one, as 'cs-plus' counts them."""
+    rows = (network.topology.mixing.row(rank)[1:] for rank in range(network.topology.size))
+    return min(int(weights.sum() / (weights.max() or 1.0) + 1e-9) for weights in rows)

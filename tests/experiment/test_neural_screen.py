@@ -1,0 +1,110 @@
+"""What ``--screen auto`` chooses for neural networks."""
+
+import warnings
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.study.runs import run_once
+
+pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
+
+SETTINGS = {
+    "data": "synthetic:rows=20,features=3",
+    "task": "mlp:hidden=4",
+    "algorithm": "diffusion:0.05",
+    "ranks": 10,
+    "topology": "complete",
+    "rounds": 3,
+    "screen": "auto",
+}
+
+
+def plan(**settings):
+    return dmtl.plan(dmtl.load(SETTINGS | settings))
+
+
+def name_screen(planned):
+    return "+".join(part["name"] + (f":{part['b']}" if "b" in part else "") for part in planned.config.screen)
+
+
+@pytest.mark.parametrize(
+    ("settings", "screen"),
+    [
+        ({}, "gate+cs-plus:3"),
+        ({"ranks": 9}, "gate+cs-plus:2"),
+        ({"ranks": 6}, "gate+cs-plus:2"),
+        ({"ranks": 5}, "gate+self-centred-clipping:2"),
+        ({"topology": "ring"}, "gate+self-centred-clipping:1"),
+        ({"topology": "pull:s=4"}, "gate+self-centred-clipping:2"),
+        ({"time_varying": "activation:p=0.6"}, "gate+self-centred-clipping:2"),
+        ({"link": "drop=0.3"}, "gate+self-centred-clipping:4"),
+        ({"topology": "barabasi-albert:m=3", "ranks": 30}, "geometric-median"),
+        ({"topology": "star"}, "median"),
+        ({"time_varying": "matching"}, "median"),
+        ({"held_out": 0}, "gate+cs-plus:3"),
+        ({"compressor": "top-k:0.5"}, "gate+cs-plus:3"),
+        ({"private": "head"}, "gate+cs-plus:3"),
+        ({"screen": "gate:2+auto"}, "gate+cs-plus:3"),
+        ({"screen": "bucketing:2+auto"}, "bucketing+median"),
+        ({"algorithm": "local-gossip"}, "gate+cs-plus:3"),
+        ({"algorithm": "ifca:step_size=0.05"}, "median"),
+        ({"algorithm": "median-pull"}, "average"),
+        ({"format": 9}, "median"),
+    ],
+)
+def test_the_choice_follows_the_graph_and_not_the_attackers_and_runs(settings, screen):
+    planned = plan(**settings)
+    assert name_screen(planned) == name_screen(plan(**settings, byzantine="1,2", attack="sign-flip")) == screen
+    assert dmtl.plan(planned.config).config == planned.config
+    assert not planned.config.held_out
+    assert np.isfinite(run_once("", SETTINGS | settings).rows[0]["test_rmse"])
+
+
+def test_no_guarantee_is_stated():
+    attacked = plan(byzantine="1,2", attack="sign-flip")
+    assert not attacked.guarantee
+    assert any("chose gate+cs-plus:b=3, without a guarantee" in note for note in attacked.notes)
+    assert any("beyond the guarantee" in warning for warning in attacked.warnings)
+
+
+def test_given_tasks_get_the_same_screen():
+    tasks = [node.task for node in plan().nodes(range(10))]
+    config = dmtl.load({key: SETTINGS[key] for key in ("algorithm", "topology", "rounds", "screen")})
+    assert name_screen(dmtl.plan(config, tasks=tasks)) == "gate+cs-plus:3"
+
+
+def test_rare_classes_are_learnt_beside_attackers():
+    def measure_error(screen):
+        digits = {"data": "digits", "partition": "shards", "task": "mlp:hidden=16", "algorithm": "diffusion:0.3"}
+        attack = {"byzantine": "1,2", "attack": "sign-flip", "rounds": 60, "screen": screen}
+        return np.mean([row["test_error"] for row in run_once("", SETTINGS | digits | attack).rows])
+
+    assert measure_error("auto") < 0.6 * measure_error("median")
+
+
+def test_a_loop_keeps_what_single_ranks_have_learnt_and_drops_a_distant_message():
+    def train():
+        with dmtl.join(topology="complete", screen="auto", byzantine=[6], attack="constant:value=100") as peer:
+            return peer.average(np.eye(7)[peer.rank])
+
+    np.testing.assert_allclose(dmtl.spawn(train, ranks=7)[0], np.array([2, 1, 1, 1, 1, 1, 0]) / 7)
+
+
+@pytest.mark.parametrize(
+    ("screen", "is_earlier", "count"), [("auto", True, 1), ("auto", False, 0), ("median", True, 0)]
+)
+def test_a_loop_that_resumes_from_an_earlier_release_is_told_of_the_new_choice(screen, is_earlier, count):
+    def train():
+        with dmtl.join(topology="complete", screen=screen) as peer:
+            state = peer.state_dict()
+            if is_earlier:
+                del state["auto_screen_clips"]
+            peer.load_state_dict(state)
+            peer.average(np.ones(2))
+
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        dmtl.spawn(train, ranks=3)
+    assert sum("may now choose another screen" in str(warning.message) for warning in caught) == count
