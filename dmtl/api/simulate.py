@@ -5,22 +5,29 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
-from typing import Any, Literal
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from textwrap import fill
+from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
 import networkx as nx
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
+from dmtl._inputs.text import list_some
 from dmtl.algorithms.wrappers._personalised.method import Personalised
 from dmtl.algorithms.wrappers._personalised.method import State as PersonalisedState
 from dmtl.algorithms.wrappers.until import State as Ending
 from dmtl.algorithms.wrappers.until import Until
+from dmtl.api._display import Display, describe_outcome, read_display
+from dmtl.api._experiment import NoteLogger, describe_experiment, is_data
 from dmtl.api._task_arrays import collect_models, describe_arrays, is_arrays, predict_rows
 from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying
+from dmtl.experiment._defence.cut_warnings import warn_of_cuts
 from dmtl.experiment._inferences import log_inferences
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import Plan, plan_for_runner
@@ -29,23 +36,31 @@ from dmtl.results._defence import judge_run
 from dmtl.results._defence_table import Defence
 from dmtl.results._following import collect_following, describe_following
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
+from dmtl.results._model.trained import Trained
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import TrustLog, Warner, warn
+from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
 
 __all__ = ["Result", "simulate"]
 
+_DEFAULTS = {"screen": "average", "weights": "auto", "dtype": "float64", "stop": "", "rounds": 0, "eval_every": 0}
+"""The settings that count as left open if they have these values."""
 
-@dataclass(frozen=True)
+
+@dataclass(frozen=True, repr=False)
 class Result:
-    """The outcome of `simulate`.
+    """The outcome of `simulate`, which prints as the last lines of ``dmtl run``.
 
     Parameters
     ----------
     models : ndarray of shape (n_ranks, d)
-        The final model of each rank. A linear model of arrays is in the units of the data: the coefficients, and then
-        the intercept. For softmax, reshape it to (n_features + 1, n_classes). Other models of arrays work on
-        standardised rows, so use them by `predict`.
+        The final model of each rank. Unless the tasks were objects, a linear model is in the units of the data: the
+        coefficients, and then the intercept. For softmax, reshape it to (n_features + 1, n_classes). Other models, and
+        all with a ``shift``, work on standardised rows.
     history : mapping of str to ndarray
         The learning curves. ``"round"`` has the shape (n_evaluations,). ``"loss"`` and each metric of the tasks have
         the shape (n_evaluations, n_ranks), with NaN where a task lacks the metric. If a neural network was scored on
@@ -80,21 +95,57 @@ class Result:
     def defence(self) -> Defence | None:
         """What became of an attack: ``verdict``, ``sentence`` and ``ranks``; None without Byzantine ranks.
 
-        The first access repeats the run beside one in which these ranks are silent. A pickle has the verdict only if
-        it was read before, and that of a continued run is 'unknown' unless the settings decide it.
+        If the tasks were arrays or objects, the first access repeats the run beside one in which these ranks are
+        silent. A pickle then has the verdict only if it was read before, and that of a continued run is 'unknown'
+        unless the settings decide it.
         """
         judge: Callable[[], Defence] | None = vars(self).get("_judge")
         return judge() if judge else None
 
-    def predict(self, X: ArrayLike, rank: int) -> NDArray[Any]:
-        """Predict rows with the model of one rank, if the tasks were given as arrays.
+    def summary(self) -> Any:
+        """Tabulate the final errors of each task.
+
+        Returns
+        -------
+        pandas.DataFrame
+            A row for each task, in the order of `models`: its ``rank``, whether it is ``byzantine``, its training
+            ``loss``, and its test error under the name of the metric. Where the run has measured them, it also has the
+            error of learning ``alone``, the ``gain`` over that, and the ``log_loss`` with its gain. The row of a
+            Byzantine rank describes its own honest model, so leave it out of means.
+        """
+        return self._get_display().tabulate()
+
+    def plot(self, kind: Literal["errors", "curves", "trust"] | None = None) -> Figure:
+        """Draw a figure of ``dmtl report``, which needs ``dmtl[report]``.
+
+        Parameters
+        ----------
+        kind : {"errors", "curves", "trust"}, optional
+            The test error of each task, the learning curves, or the graph with the trust on each link in the last
+            round. The default is the errors, or the curves if there are no test rows.
+
+        Returns
+        -------
+        matplotlib.figure.Figure
+            A notebook shows it, and ``savefig`` writes it to a file.
+
+        Raises
+        ------
+        ConfigError
+            If the run has not recorded what the figure shows.
+        """
+        return self._get_display().draw(kind)
+
+    def predict(self, X: ArrayLike, rank: int | str) -> NDArray[Any]:
+        """Predict rows with the model of one rank, unless the tasks were objects.
 
         Parameters
         ----------
         X : array-like of shape (n_rows, n_features)
-            The rows, with the columns of the training rows in the same order.
-        rank : int
-            The position of the task among the ``tasks`` of `simulate`.
+            The rows, with the columns of the training rows in the same order. After a run on ``data``, the columns of
+            a frame are matched by their names.
+        rank : int or str
+            The position of the task in `models`. After a run on ``data``, it may also be the task's name.
 
         Returns
         -------
@@ -107,23 +158,46 @@ class Result:
             If the tasks were objects, there is no such rank, or the rows have other columns.
         """
         if "_predictors" not in vars(self):
-            raise ConfigError("only tasks that were given as arrays can predict. Apply result.models yourself.")
+            raise ConfigError(
+                "only tasks that were given as arrays, or as data without a shift, can predict. Apply result.models "
+                "yourself."
+            )
         models, classes = vars(self)["_predictors"]
-        if rank not in range(len(models)):
+        labels = [model.facts.label for model in models]
+        if classes is None and isinstance(rank, str):
+            if rank not in labels:
+                raise ConfigError(f"rank is {rank!r}. Give a number, or one of {list_some([*map(repr, labels)], 8)}.")
+            rank = labels.index(rank)
+        if isinstance(rank, str) or rank not in range(len(models)):
             raise ConfigError(f"rank is {rank!r}. Give one of 0 to {len(models) - 1}.")
+        if classes is None:  # The models of a table know their columns and classes.
+            trained = Trained.in_memory({labels[rank]: models[rank]}, [])
+            return np.asarray(trained.predict(X, labels[rank], typed=True))
         return predict_rows(models[rank], classes, X)
+
+    def __repr__(self) -> str:
+        if "_display" not in vars(self):
+            return f"<Result with the models of {len(self.models)} ranks>"
+        fold = partial(fill, width=100, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
+        return "\n".join(map(fold, self._get_display().lines))
+
+    def _get_display(self) -> Display:
+        display: Display | None = vars(self).get("_display")
+        if display is None:
+            raise ConfigError("this result has no record of its run. Call simulate again, or read result.history.")
+        return display
 
     def __getstate__(self) -> dict[str, Any]:
         return {name: value for name, value in vars(self).items() if name != "_judge"}  # Tasks need not pickle.
 
 
 def simulate(
-    graph: nx.Graph | nx.DiGraph | GraphGenerator | str,
-    tasks: Sequence[Any],
-    algorithm: Method | str,
+    graph: nx.Graph | nx.DiGraph | GraphGenerator | ArrayLike | str,
+    tasks: Any = None,
+    algorithm: Method | str | None = None,
     *,
     screen: Screen | str = "average",
-    byzantine: Mapping[int, Attack | str] | Iterable[Any] | float | str | None = None,
+    byzantine: Mapping[Any, Attack | str] | Iterable[Any] | float | str | None = None,
     attack: Attack | str | None = None,
     rounds: int = 0,
     stop: str = "",
@@ -140,6 +214,10 @@ def simulate(
     personalise: bool | None = None,
     loss: TaskSettings | str | None = None,
     test: Sequence[Any] | float | None = None,
+    data: Any = None,
+    target: str | None = None,
+    task: str | None = None,
+    **options: Any,
 ) -> Result:
     """Train one model per task on a network that is simulated in this process.
 
@@ -151,11 +229,12 @@ def simulate(
     graph : networkx.Graph, networkx.DiGraph, GraphGenerator or str
         The communication graph, with one vertex for each task. A string names a topology, as ``"ring"`` or
         ``"torus:2x4"``.
-    tasks : sequence of tuple or of Task
+    tasks : sequence or str, optional
         The task of each rank. Arrays ``(X, y)`` or ``(X, y, X_test, y_test)`` are standardised as by ``dmtl run``. A
-        `Task`, or any object with ``dim``, ``loss``, ``grad`` and ``evaluate``, is taken as it is.
+        `Task`, or any object with ``dim``, ``loss``, ``grad`` and ``evaluate``, is taken as it is. Beside `data`, it
+        chooses among the tasks of the data, as ``"0-9"`` or a list of names; by default all take part.
     algorithm : Method or str
-        The learning method.
+        The learning method, which must be given.
     screen : Screen or str, default="average"
         The rule that aggregates the neighbours' messages. The plain average has no defence against Byzantine ranks.
     byzantine : mapping of int to Attack or str, iterable of int, int, float or str, optional
@@ -173,7 +252,7 @@ def simulate(
     every : int, default=0
         The rounds between two evaluations. With 0, there are about fifty evaluations in all.
     curves : bool, default=True
-        Whether to record learning curves. With False, the history is empty and the run is faster.
+        Whether to record learning curves. With False, the history is empty, and a run without `data` is faster.
     weights : str, default="auto"
         The mixing weights. ``"auto"`` means ``"metropolis"``, or ``"uniform"`` on a directed graph.
     link : str, optional
@@ -187,18 +266,28 @@ def simulate(
     dtype : {"float64", "float32"}, default="float64"
         The precision of models and messages.
     states : sequence of NodeState, optional
-        The states of an earlier `Result`, to continue that run for `rounds` more rounds.
+        The states of an earlier `Result`, to continue that run for `rounds` more rounds. It excludes `data`.
     force : bool, default=False
         Whether to run, with a warning, a combination that would be refused because it has no guarantee.
     personalise : bool, optional
         Whether each rank finishes by weighing its neighbours' models against learning alone, on its own rows. By
         default it does with ``screen="auto"``, for linear tasks, except equal tasks of classes.
     loss : TaskSettings or str, optional
-        The loss on arrays, such as ``"logistic:l2=0.1"`` or ``"mlp"``. By default text, two whole numbers and up to ten
-        different integers are classes, for logistic or softmax regression, and other targets get least squares.
+        The loss, such as ``"logistic:l2=0.1"`` or ``"mlp"``. By default classes get logistic or softmax regression, and
+        numbers least squares. In arrays, text, two whole numbers and up to ten different integers are classes.
     test : sequence of tuple, or float, optional
         The test rows ``(X, y)`` of each task, or the share of its arrays to test on. The history then has test errors.
-        By default all rows are training rows.
+        By default all rows of arrays are training rows. For `data` it is a share, by default 0.3.
+    data : str, path or data frame, optional
+        A built-in data set such as ``"produc"``, a file, or a frame of pandas or polars. It may also stand in the place
+        of `tasks`. The run is then that of ``dmtl run``, and measures learning alone and the harm of an attack too.
+    target : str, optional
+        The column of a frame or file to predict.
+    task : str, optional
+        The column of a frame or file that names the task of each row.
+    **options
+        With `data`, further options of ``dmtl run``, such as ``drop=["date"]``, ``ranks=10``, ``partition="iid"`` or
+        ``tune=True``. The run folder is temporary unless ``out`` names one.
 
     Returns
     -------
@@ -217,10 +306,18 @@ def simulate(
 
     Examples
     --------
+    Six states learn a model each, while one of them attacks:
+
+    >>> import dmtl
+    >>> result = dmtl.simulate(
+    ...     "complete", data="produc", tasks="0-5", algorithm="laplacian", byzantine=1, screen="auto", rounds=50
+    ... )
+    >>> list(result.summary().columns)
+    ['rank', 'byzantine', 'loss', 'test_rmse', 'alone', 'gain']
+
     Four ranks learn one linear model from their arrays:
 
     >>> import numpy as np
-    >>> import dmtl
     >>> features = np.random.default_rng(0).normal(size=(4, 30, 2))
     >>> arrays = [(X, X @ [2, -1] + 5) for X in features]
     >>> result = dmtl.simulate("ring", arrays, "pdmm", loss="least-squares")
@@ -250,6 +347,11 @@ def simulate(
     >>> result.models[:, 0].round()
     array([5., 5., 5., 5., 5.])
     """
+    if algorithm is None:
+        raise ConfigError("simulate needs a method. Give one, such as algorithm='empirical-bayes' or 'laplacian'.")
+    if data is None and is_data(tasks):
+        data = tasks
+        tasks = None
     settings: dict[str, Any] = {
         "topology": graph,
         "algorithm": algorithm,
@@ -268,7 +370,59 @@ def simulate(
         "force": force,
         "personalise": personalise,
     }
-    tasks = list(tasks)
+    if data is not None:
+        if states is not None:
+            raise ConfigError("states continue only runs on arrays or task objects. With data, give more rounds.")
+        # The planner must be able to tell what the caller has left open.
+        arguments = {key: value for key, value in settings.items() if not _is_default(key, value)}
+        arguments |= {"task": loss, "test": test, "target": target, "task_column": task}
+        return _simulate_data(describe_experiment(data, tasks, arguments, options), curves)
+    if tasks is None:
+        raise ConfigError("simulate has no rows. Give data='produc', a data frame, or tasks=[(X0, y0), (X1, y1), ...].")
+    if extra := [*options, *(name for name, column in (("target", target), ("task", task)) if column is not None)]:
+        raise ConfigError(
+            f"simulate has no argument {extra[0]!r} for arrays or task objects. Leave it out, or give a data set or a "
+            "frame, which take the options of 'dmtl run'."
+        )
+    return _simulate_tasks(settings, list(tasks), loss, test, states, curves)
+
+
+def _is_default(key: str, value: Any) -> bool:
+    return isinstance(value, str | int) and key in _DEFAULTS and value == _DEFAULTS[key]
+
+
+def _simulate_data(settings: Mapping[str, Any], curves: bool) -> Result:
+    """Run the experiment of ``dmtl run`` with these settings."""
+    with TemporaryDirectory(prefix="dmtl-") as temporary:
+        plan = plan_for_runner(load({**settings, "out": settings.get("out") or Path(temporary, "run")}))
+        log_inferences(plan.notes)
+        cut_warnings = [*warn_of_cuts(plan)]
+        warn(cut_warnings)
+        files = RunFiles(plan)
+        runner = Runner(plan, Local(), [Warner(), NoteLogger()], files=files, history=curves)
+        outcome = runner.run(judge=False)
+        display, final_warnings, following = read_display(plan, outcome, files.folder)
+    warn(final_warnings)
+    result = Result(
+        models=np.array([state.x for state in outcome.states]),
+        history=outcome.history,
+        states=tuple(map(_unwrap_state, outcome.states)),
+        message_bytes=runner.nodes[0].message_bytes,
+        warnings=(*cut_warnings, *outcome.warnings, *final_warnings),
+        following=following,
+    )
+    if not plan.config.shift:
+        models, parameters = collect_models(plan, runner.nodes, outcome.states)
+        result = replace(result, models=parameters)
+        vars(result)["_predictors"] = (models, None)
+    vars(result).update(_display=display, defence=display.report and display.report.defence)
+    return result
+
+
+def _simulate_tasks(
+    settings: dict[str, Any], tasks: list[Any], loss: Any, test: Any, states: Sequence[NodeState] | None, curves: bool
+) -> Result:
+    """Run a method on arrays or task objects, without a folder."""
     built_tasks = None if any(map(is_arrays, tasks)) else tasks
     if built_tasks is None:
         data_settings, classes = describe_arrays(tasks, loss, test)
@@ -311,6 +465,8 @@ def simulate(
         vars(result)["_predictors"] = (models, classes)
     if plan.byzantine:
         vars(result)["_judge"] = partial(_judge_attack, settings, built_tasks, states)
+    remarks = [following, *(f"warning: {text}" for text in result.warnings if text != outcome.ending), outcome.falling]
+    vars(result)["_display"] = describe_outcome(plan, nodes, outcome, remarks)
     return result
 
 

@@ -48,7 +48,7 @@ def run(
     """Run the rounds of one node over a transport.
 
     Every rank of the network calls this with its own node. A method that terminates ends the loop early, in the same
-    round on all ranks.
+    round on all ranks. For a whole experiment, as by the command ``dmtl run``, use `simulate`.
 
     Parameters
     ----------

@@ -54,7 +54,17 @@ def _plan(present: Function) -> Function:
 
 
 def _run(present: Function) -> Function:
-    def run(node: Any, exchange: Any, rounds: int, record: Any = None, *arguments: Any, **keywords: Any) -> Any:
+    def run(*arguments: Any, **keywords: Any) -> Any:
+        has_exchange = len(arguments) > 1 or "exchange" in keywords
+        if not has_exchange or keywords.keys() & {"data", "algorithm", "topology"}:
+            raise TypeError(
+                "dmtl.run(node, exchange, rounds) is the loop of a single rank. For an experiment like those of the "
+                "command 'dmtl run', call dmtl.simulate(graph, data='produc', algorithm='laplacian', ...), where graph "
+                "is the topology."
+            )
+        return run_node(*arguments, **keywords)
+
+    def run_node(node: Any, exchange: Any, rounds: int, record: Any = None, *arguments: Any, **keywords: Any) -> Any:
         keywords = renamed(keywords, {"horizon": "stop"}, "dmtl.run")
         if not takes(record, 2) or takes(record, 1):
             return present(node, exchange, rounds, record, *arguments, **keywords)

@@ -1,0 +1,144 @@
+"""What the result of a simulation shows: the last lines of ``dmtl run``, and a table and figures of its report."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.core.errors import ConfigError, unknown
+from dmtl.core.node import Node
+from dmtl.data.optional import optional_module
+from dmtl.experiment.families import name_method
+from dmtl.experiment.plan import Plan
+from dmtl.results._closing import list_closing_lines
+from dmtl.results._model.flagged import describe_flagged, read_model_summary
+from dmtl.results.ending import _collect_errors, _describe_error, _describe_unpersonalised, read_ending
+from dmtl.results.report.formatting import number
+from dmtl.results.report.metrics import summarise
+from dmtl.results.report.reader import RankRun, Run, read_run
+from dmtl.results.report.summary import RunReport, mean
+from dmtl.runtime.backend import minimises
+from dmtl.runtime.observers import Outcome
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+__all__ = ["Display", "describe_outcome", "read_display"]
+
+_FIGURES = ("errors", "curves", "trust")
+
+
+class Display(NamedTuple):
+    """The results of a run, which need its folder no longer."""
+
+    lines: tuple[str, ...]
+    method: str
+    run: Run
+    report: RunReport | None = None
+    """None for a run without a folder, whose report is computed when it is needed."""
+
+    def tabulate(self) -> Any:
+        """Return a frame with a row for each task."""
+        pandas = optional_module("summary", "pandas", "pandas")
+        report = self._summarise()
+        rows = [
+            {
+                "rank": outcome.rank,
+                "byzantine": outcome.byzantine,
+                "loss": outcome.loss,
+                report.metric: outcome.error,
+                "alone": rank.alone.get(report.metric),
+                "gain": outcome.gain,
+                "log_loss": outcome.log_loss,
+                "log_loss_gain": outcome.log_loss_gain,
+            }
+            for outcome, rank in zip(report.outcomes, self.run.ranks, strict=True)
+        ]
+        columns = [name for name in rows[0] if any(row[name] is not None for row in rows)]
+        return pandas.DataFrame(rows, pandas.Index([rank.label for rank in self.run.ranks], name="task"), columns)
+
+    def draw(self, kind: str | None) -> Figure:
+        """Return a figure of the report."""
+        if kind is not None and kind not in _FIGURES:
+            raise unknown("figure", str(kind), _FIGURES)
+        optional_module("plot", "matplotlib", "matplotlib", "report")
+        from dmtl.results.report.figures import curves, errors
+        from dmtl.results.report.lettering import add_fallback_fonts
+        from dmtl.results.report.trust_map import trust_map
+
+        report = self._summarise()
+        if kind == "trust":
+            if self.report is None:
+                raise ConfigError("only runs on a data set, a file or a frame record their trust. Use plot('curves').")
+            return add_fallback_fonts(trust_map(self.run, self.method))
+        if kind == "errors" and not report.metric:
+            raise ConfigError("the run has no test errors. Give it test rows, as by test=0.3, or use plot('curves').")
+        shows_errors = report.metric and kind != "curves"
+        return add_fallback_fonts(errors([report.by_log_loss()]) if shows_errors else curves([report]))
+
+    def _summarise(self) -> RunReport:
+        if not self.run.ranks:
+            raise ConfigError("the run has recorded no evaluations. Repeat it with curves=True.")
+        return replace(self.report or summarise(self.run), name=self.method)
+
+
+def read_display(plan: Plan, outcome: Outcome, folder: Path) -> tuple[Display, list[str], str]:
+    """Return the results in a run folder, its last warnings, and how far neural networks followed their neighbours."""
+    ending = read_ending(folder, plan.topology.size, plan.byzantine, plan.last_third, minimises(plan))
+    run = read_run(folder)
+    report = summarise(run)
+    site_warnings = [*ending.sites, *describe_flagged(read_model_summary(folder, run.algorithm))]
+    lines = [outcome.ending, *(f"warning: {text}" for text in site_warnings)]
+    lines += [] if ending.error else [_describe_loss(run)]
+    lines += list_closing_lines(folder, ending, report.defence)
+    run = replace(run, ranks=tuple(replace(rank, model=None, start={}, status=()) for rank in run.ranks))
+    display = Display(tuple(filter(None, lines)), name_method(plan.config.algorithm), run, report)
+    warnings = filter(None, [outcome.unconverged, *site_warnings, ending.risen or ending.unconverged])
+    return display, [*warnings], ending.following
+
+
+def describe_outcome(plan: Plan, nodes: Sequence[Node], outcome: Outcome, remarks: Sequence[str]) -> Display:
+    """Return the results of a run without a folder, which has measured neither learning alone nor an attack."""
+    ranks = tuple(_describe_rank(plan, node, outcome.history) for node in nodes) if outcome.history else ()
+    config = {"algorithm": {"name": plan.config.algorithm["name"]}}
+    run = Run(Path(os.devnull), config, len(nodes), ranks, tuple(sorted(plan.byzantine)), ())
+    last = {rank.rank: {name: rank.last(name) for name in rank.table} for rank in run.honest}
+    lines = [
+        outcome.ending or f"ended after {outcome.round} rounds",
+        _describe_error(_collect_errors(last), (), config, run.size, run.byzantine, set()) or _describe_loss(run),
+        _describe_unpersonalised(last),
+        "the attribute 'defence' measures the harm of the attack" if plan.byzantine else "",
+        *remarks,
+    ]
+    return Display(tuple(filter(None, lines)), name_method(plan.config.algorithm), run)
+
+
+def _describe_loss(run: Run) -> str:
+    loss = mean(rank.last("loss") for rank in run.honest)
+    return "" if loss is None else f"mean training loss{' of the honest ranks' * bool(run.byzantine)}: {number(loss)}"
+
+
+def _describe_rank(plan: Plan, node: Node, history: Mapping[str, NDArray[Any]]) -> RankRun:
+    rank = node.view.rank
+    columns = {name: values if name == "round" else values[:, rank] for name, values in history.items()}
+    return RankRun(
+        rank=rank,
+        label=plan.label(rank),
+        byzantine=rank in plan.byzantine,
+        sources=(),
+        targets=(),
+        communicates=False,
+        start={},
+        table={name: values for name, values in columns.items() if not np.isnan(values).all()},
+        status=(),
+        ended=True,
+        failed="",
+        seconds=0.0,
+        model=None,
+    )

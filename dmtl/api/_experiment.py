@@ -1,0 +1,98 @@
+"""The experiment of ``dmtl run`` on a data set, a file or a data frame, for ``simulate``.
+
+The run writes a folder as the command does, and its results are read from there by the command's own code. Unless the
+caller names a folder, it is temporary.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from dataclasses import fields
+from numbers import Integral
+from typing import Any
+
+from dmtl.core.errors import ConfigError
+from dmtl.data._frame import Frame
+from dmtl.data.pool import Data
+from dmtl.experiment._inferences import log_inferences
+from dmtl.experiment._shorthands import SHORTHANDS, expand_shorthands
+from dmtl.experiment.config import Config
+from dmtl.experiment.settings import combine, to_spec
+from dmtl.experiment.specs import Given
+from dmtl.runtime.observers import Message, Observer
+
+__all__ = ["NoteLogger", "describe_experiment", "is_data"]
+
+_TABLE_SETTINGS = {field.name for field in fields(Frame)} - {*Config.__struct_fields__, *SHORTHANDS, "path"}
+"""Messages about a table propose these settings, and a frame has no path after which they could be written."""
+
+
+class NoteLogger(Observer):
+    """Logs the notes that the command prints, such as how it has read a table."""
+
+    def on_message(self, message: Message) -> None:
+        if not message.warning:
+            log_inferences([message.text])
+
+
+def is_data(given: Any) -> bool:
+    """Return whether an argument stands for the rows of all ranks, and is no sequence of tasks."""
+    is_spec = isinstance(given, Mapping) and "name" in given
+    return is_spec or isinstance(given, str | os.PathLike | Data) or hasattr(given, "columns")
+
+
+def describe_experiment(
+    data: Any, tasks: Any, arguments: Mapping[str, Any], options: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the settings that the command makes of the same options.
+
+    ``arguments`` are the named arguments of ``simulate`` by the names of their settings, and ``options`` the others.
+    """
+    if not is_data(data):
+        raise ConfigError(
+            f"data is of type {type(data).__name__}. Give the name of a data set, a path or a data frame, or give "
+            "arrays as tasks=[(X0, y0), (X1, y1), ...]."
+        )
+    if "topology" in options:
+        raise ConfigError("topology is given beside graph, which is the topology. Give only graph.")
+    if options.get("transport") in ("sync", "async"):
+        raise ConfigError(
+            f"transport is {options['transport']!r}, which needs MPI ranks. Give 'simulated' or 'simulated-async', or "
+            "start 'dmtl run' by mpirun."
+        )
+    is_frame = hasattr(data, "columns") and not isinstance(data, Data)
+    source = {"name": "file", "path": "the frame"} if is_frame else to_spec("data", data, "data")
+    table = {key: value for key, value in options.items() if key in _TABLE_SETTINGS and source["name"] == "file"}
+    flags = {**arguments, **options, "data": source | table if table else source, "tasks": _spell_tasks(tasks)}
+    flags = {key: value for key, value in flags.items() if value is not None and key not in table}
+    for key in flags.keys() & {"target", "task_column"}:
+        if not isinstance(flags[key], str | int):
+            raise ConfigError(
+                f"{key.removesuffix('_column')} is of type {type(flags[key]).__name__}. Give the name of one column."
+            )
+        flags[key] = str(flags[key])
+    for key in flags.keys() & {"drop", "categories"}:
+        names = map(str, [flags[key]] if isinstance(flags[key], str | int) else flags[key])
+        flags[key] = [f"[{name}]" if _needs_brackets(name, data) else name for name in names]
+    settings = combine({}, {key: value for key, value in flags.items() if key not in SHORTHANDS})
+    settings = expand_shorthands(settings, flags)
+    if is_frame:
+        table = {key: value for key, value in settings["data"].items() if key != "name"}
+        settings["data"] = Given({"name": "frame", **table}, Frame(**table).holding(data))
+    return settings
+
+
+def _needs_brackets(name: str, data: Any) -> bool:
+    """Return whether the name of a frame's column would be read as a list of names."""
+    return ("+" in name or "," in name) and name in getattr(data, "columns", ())
+
+
+def _spell_tasks(tasks: Any) -> str | None:
+    """Return a choice of tasks as the option ``--tasks`` takes it."""
+    if tasks is None or isinstance(tasks, str):
+        return tasks
+    names = list(tasks) if isinstance(tasks, Iterable) else []
+    if not names or not all(isinstance(name, str | Integral) for name in names):
+        raise ConfigError("beside data, tasks chooses among its tasks. Give a text such as '0-9', or a list of names.")
+    return ",".join(map(str, names))
