@@ -18,7 +18,7 @@ from dmtl.experiment.families import name_method
 from dmtl.experiment.plan import Plan
 from dmtl.results._closing import list_closing_lines
 from dmtl.results._model.flagged import describe_flagged, read_model_summary
-from dmtl.results.ending import _collect_errors, _describe_error, _describe_unpersonalised, read_ending
+from dmtl.results.ending import describe_errors, read_ending
 from dmtl.results.report.formatting import number
 from dmtl.results.report.metrics import summarise
 from dmtl.results.report.reader import RankRun, Run, read_run
@@ -111,8 +111,7 @@ def describe_outcome(plan: Plan, nodes: Sequence[Node], outcome: Outcome, remark
     last = {rank.rank: {name: rank.last(name) for name in rank.table} for rank in run.honest}
     lines = [
         outcome.ending or f"ended after {outcome.round} rounds",
-        _describe_error(_collect_errors(last), (), config, run.size, run.byzantine, set()) or _describe_loss(run),
-        _describe_unpersonalised(last),
+        *(describe_errors(config, run.size, run.byzantine, last) or [_describe_loss(run)]),
         "the attribute 'defence' measures the harm of the attack" if plan.byzantine else "",
         *remarks,
     ]

@@ -221,18 +221,19 @@ def simulate(
 ) -> Result:
     """Train one model per task on a network that is simulated in this process.
 
-    The results equal those of MPI ranks bit for bit. Each component may be an object, such as ``Diffusion(0.1)``, or a
-    string as on the command line, such as ``"diffusion:step_size=0.1"``. The command ``dmtl list --all`` names them.
+    The results equal those of MPI ranks bit for bit, if BLAS has one thread. Each component may be an object, such as
+    ``Diffusion(0.1)``, or a string as on the command line, such as ``"diffusion:step_size=0.1"``.
+    The command ``dmtl list --all`` names them.
 
     Parameters
     ----------
-    graph : networkx.Graph, networkx.DiGraph, GraphGenerator or str
+    graph : networkx.Graph, networkx.DiGraph, GraphGenerator, adjacency matrix or str
         The communication graph, with one vertex for each task. A string names a topology, as ``"ring"`` or
         ``"torus:2x4"``.
     tasks : sequence or str, optional
         The task of each rank. Arrays ``(X, y)`` or ``(X, y, X_test, y_test)`` are standardised as by ``dmtl run``. A
         `Task`, or any object with ``dim``, ``loss``, ``grad`` and ``evaluate``, is taken as it is. Beside `data`, it
-        chooses among the tasks of the data, as ``"0-9"`` or a list of names; by default all take part.
+        chooses among the tasks of the data, by positions such as ``"0-9"`` or by a list of names; by default all.
     algorithm : Method or str
         The learning method, which must be given.
     screen : Screen or str, default="average"

@@ -78,6 +78,10 @@ def _simulate(present: Function) -> Function:
     def simulate(*arguments: Any, **keywords: Any) -> Any:
         from dmtl.core.node import Node
 
+        if len(arguments) > 1 and "tasks" in keywords and "data" not in keywords:
+            # The second argument keeps the name "tasks". If it holds the data, that keyword chooses among their tasks.
+            keywords["data"] = arguments[1]
+            arguments = (arguments[0], keywords.pop("tasks"), *arguments[2:])
         first = arguments[0] if arguments else None
         if "nodes" not in keywords and not (isinstance(first, list | tuple) and first and isinstance(first[0], Node)):
             return present(*arguments, **keywords)

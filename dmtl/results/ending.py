@@ -25,7 +25,7 @@ from dmtl.results.report.formatting import name_metric, number
 from dmtl.results.report.metrics import METRICS, TEST_SETTINGS, describe_rise, get_test_setting
 from dmtl.results.report.reader import read_alone
 
-__all__ = ["Ending", "describe_folder", "judge_losses", "read_ending"]
+__all__ = ["Ending", "describe_errors", "describe_folder", "judge_losses", "read_ending"]
 
 MOST = 2**24
 """bytes at either end of a file of events in which evaluations are looked for: those of some 20,000 ranks"""
@@ -133,6 +133,14 @@ def read_ending(
         unpersonalised=_describe_unpersonalised(last),
         may_be_isolated=any(map(_has_rejected_all, last.values())),
     )
+
+
+def describe_errors(
+    config: Mapping[str, Any], ranks: int, byzantine: Collection[int], last: Mapping[int, Mapping[str, Any]]
+) -> list[str]:
+    """Return the lines with the test errors in the ``last`` evaluations of the honest ranks, without a folder."""
+    error = _describe_error(_collect_errors(last), (), config, ranks, byzantine, set())
+    return Ending(error, unpersonalised=_describe_unpersonalised(last)).list_figures()
 
 
 def _describe_absent(ranks: list[int]) -> str:

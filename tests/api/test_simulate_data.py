@@ -11,6 +11,7 @@ import pytest
 
 import dmtl
 from dmtl.cli._commands.runs import run
+from tests.support.pages import ROOT, blocks
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
 
@@ -84,11 +85,11 @@ def test_table_and_figure_have_the_errors_of_the_run_also_after_pickling(states)
 def test_only_a_named_folder_stays(shops, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    options = {"data": shops, "tasks": ["a", "c", "d"], "algorithm": "pdmm", "target": "sales", "task": "shop"}
-    result = dmtl.simulate("ring", rounds=5, **options)
+    options = {"tasks": ["a", "c", "d"], "algorithm": "pdmm", "target": "sales", "task": "shop"}
+    result = dmtl.simulate("ring", shops, rounds=5, **options)
     assert [*result.summary().index] == ["a", "c", "d"]
     assert not [*tmp_path.iterdir()]
-    dmtl.simulate("ring", rounds=5, out="kept", **options)
+    dmtl.simulate("ring", data=shops, rounds=5, out="kept", **options)
     assert_equal_models(result, "kept")
 
 
@@ -121,6 +122,13 @@ def test_a_result_of_arrays_shows_the_errors_of_its_honest_ranks():
 def test_a_wrong_argument_is_explained(change, message):
     with pytest.raises(dmtl.ConfigError, match=message):
         dmtl.simulate(GRAPH, **STATES | change)
+
+
+def test_the_experiment_of_the_manual_beats_learning_alone():
+    page = (ROOT / "docs/python.md").read_text("utf-8")
+    scope = {}
+    exec(next(block.text for block in blocks(page) if 'data="produc"' in block.text), scope)
+    assert scope["result"].summary().gain.mean() > 0
 
 
 def test_the_function_run_points_to_simulate():
