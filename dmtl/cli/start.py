@@ -38,6 +38,8 @@ Settings = Callable[[], Mapping[str, Any]]
 
 SECONDS = 5.0
 """between lines of progress in a batch log"""
+_MANY_ROUNDS = 1000
+"""A run that is longer than this without having been asked to says so."""
 
 
 def describe_method(plan: Plan) -> str:
@@ -60,16 +62,23 @@ class Console(Observer):
         # Methods with stages leave their models as they are for many rounds, and must not be ended early.
         has_stages = plan.config.tune or plan.config.stream or plan.method.planned_rounds or plan.method.self_contained
         self._plateau = None if has_stages else Plateau(plan.topology.size, plan.byzantine)
+        has_open_length = any(decision.setting == "rounds" for decision in plan.decisions)
+        self._owes_length = has_open_length and not has_stages and plan.config.rounds > _MANY_ROUNDS
 
     def on_begin(self) -> None:
         """Name the method, and warn a user who has brought tasks and left it to the default."""
         if self._quiet or not self._backend.first:
             return
+        from dmtl.results._advice import advise_on_one_model  # Only the rank that prints needs it.
+
         config = self._plan.config
         method = config.algorithm["name"]
         say(describe_method(self._plan))
         for note in self._plan.notes:
-            say(note)
+            # The last lines of an attacked run state its guarantee.
+            say(note.replace(f": {self._plan.guarantee}.", ".") if self._plan.byzantine else note)
+        if self._owes_length and not config.stop:
+            say(f"this run plans {config.rounds:,} rounds so that its models can converge; --rounds sets fewer.")
         for warning in warn_of_cuts(self._plan):
             say(warning, warning=True)
         if self._default_method and self._plan.several_tasks and make("data", config.data).own:
@@ -78,6 +87,10 @@ class Console(Observer):
                 f"you probably mean --algorithm auto or 'dmtl fit'.",
                 warning=True,
             )
+        elif self._plan.several_tasks and (
+            advice := advise_on_one_model(msgspec.structs.asdict(config), self._plan.topology.directed)
+        ):
+            say(advice)
 
     def on_message(self, message: Message) -> None:
         """Print a sentence."""
@@ -94,10 +107,17 @@ class Console(Observer):
         if monotonic() - self._printed <= SECONDS:
             return
         self._printed = monotonic()
+        if self._owes_length and self._plan.config.stop:  # Most such runs end long before their limit.
+            self._owes_length = False
+            limit = self._plan.config.rounds
+            say(
+                f"this run goes on until it converges, for up to {limit:,} rounds; --rounds sets fewer."
+            )
         if not sys.stderr.isatty():
             say(f"round {evaluation.round}{self._of}, loss {evaluation.losses[0]:.4g}{self._time_left.describe()}")
         if self._plateau and evaluation.round < self._plan.config.rounds and (sentence := self._plateau.describe()):
-            say(sentence)
+            reason = " This run goes on, because its stopping rule is not yet met." if self._plan.config.stop else ""
+            say(sentence + reason)
             self._plateau = None
 
     def on_last_steps(self, progress: LastSteps) -> None:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl.core.types import Mask, Mat, Vec
-from dmtl.data.scale import Statistics, common_scale
+from dmtl.data.scale import Statistics, bound_rounding, common_scale
 from dmtl.data.sparse import filled_with, known_means, moments
 
 __all__ = ["KnownValues", "Population", "describe_known", "estimate_population"]
@@ -46,12 +46,18 @@ class Population(NamedTuple):
     reach: Vec
     """The largest distance from ``mean`` of a task that is like the others."""
 
-    def filling(self, own: KnownValues, shrink: bool) -> Vec:
-        """Return what replaces each missing feature of a task; NaN where nobody has a value."""
+    def filling(self, own: KnownValues, shrink: bool, keeps_constant: bool = False) -> Vec:
+        """Return what replaces each missing feature of a task; NaN where nobody has a value.
+
+        With ``keeps_constant``, several equal values are not shrunk. The column would vary slightly in its gaps alone,
+        and the task's own model could explain these rows by a huge slope.
+        """
         mean = own.mean
         if shrink:
             noise = self.within / np.maximum(own.count, 1)
             typical = (np.abs(own.mean - self.mean) <= self.reach) & (noise > 0)
+            if keeps_constant:
+                typical &= (own.count < 2) | (np.sqrt(own.variance) > bound_rounding(own.mean))
             common_share = noise / np.where(typical, noise + self.between, 1.0)
             mean = np.where(typical, own.mean + common_share * (self.mean - own.mean), own.mean)
         return np.where(own.count > 0, mean, self.mean)

@@ -15,6 +15,7 @@ from dmtl.data.sparse import is_sparse, moments, scaled
 __all__ = [
     "Scale",
     "Statistics",
+    "bound_rounding",
     "common_scale",
     "deviation_ratios",
     "divide_features",
@@ -179,11 +180,11 @@ def _add_offsets(means: Mat, own_variances: Mat, mean: Vec, strict: bool = False
     """Return variances (n, p) around a common ``mean``, from those around the ranks' own ``means``."""
     with np.errstate(invalid="ignore", over="ignore"):  # false numbers may be infinite
         variances: Mat = own_variances + (means - mean) ** 2
-    variances[variances <= (_bound_rounding(mean) if strict else _ROUNDING * mean) ** 2] = 0.0
+    variances[variances <= (bound_rounding(mean) if strict else _ROUNDING * mean) ** 2] = 0.0
     return variances
 
 
-def _bound_rounding(mean: Vec) -> Vec:
+def bound_rounding(mean: Vec) -> Vec:
     """Return the largest deviations that rounding explains in constant features with these values."""
     size = np.abs(mean)
     bound: Vec = np.maximum(_ROUNDING * size, np.minimum(_SINGLE_ROUNDING * size, _LARGEST_SINGLE_ROUNDING))
@@ -237,5 +238,5 @@ def own_scale(x: Mat, strict: bool = False, known: Statistics | None = None) -> 
     mean, variance = statistics(x)
     deviation = np.sqrt(variance)
     measured = np.sqrt(known.variance) if known else deviation
-    unit = np.where(measured > (_bound_rounding(mean) if strict else 0), measured, 1.0)
+    unit = np.where(measured > (bound_rounding(mean) if strict else 0), measured, 1.0)
     return Scale(np.zeros_like(mean) if is_sparse(x) else mean, np.maximum(unit, deviation) if known else unit)

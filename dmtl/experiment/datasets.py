@@ -445,7 +445,7 @@ class Datasets:
         if population := self._agree_on_population():
             # The mean of too few values would put them into the file of the model.
             known = known.where((known.count >= self.pool.min_count) | np.isnan(population.mean))
-            rows = population.filling(known, shrink=self.pool.missing == "shrunk")
+            rows = population.filling(known, self.pool.missing == "shrunk", keeps_constant=self.config.strict_scales)
         else:
             rows = np.where(known.count > 0, known.mean, np.nan)
         return dict(zip(ranks, rows, strict=True))

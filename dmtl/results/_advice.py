@@ -1,4 +1,4 @@
-"""What a user may try after a run that has lost to learning alone."""
+"""What a user may try if a run has lost to learning alone, or is likely to."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dmtl.experiment._personalising import can_advise
 from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_variant
 from dmtl.results.baseline import LINEAR_LOSSES
 
-__all__ = ["advise_on_loss"]
+__all__ = ["advise_on_loss", "advise_on_one_model"]
 
 _REMEDIES = dict.fromkeys(("dmtrl", "pmtl"), "a lower strength, which --tune chooses") | {
     "dsml": "dsml:threshold=0, which keeps all features"
@@ -26,6 +26,17 @@ def advise_on_loss(config: Mapping[str, Any], is_attacked: bool, is_screened: bo
         return advice
     opening = f"{advice} Or try" if advice else "Try"
     return f"{opening} --algorithm empirical-bayes, which sends 36 models in a message, but only to neighbours."
+
+
+def advise_on_one_model(config: Mapping[str, Any], is_directed: bool) -> str:
+    """Return a note for the start of a run on several tasks, if they will all get the same model."""
+    method = config["algorithm"]["name"]
+    if method not in _ONE_MODEL or config.get("personalise") or config.get("private"):
+        return ""
+    note = f"{method!r} trains one model for all tasks"
+    if is_directed or not _suits_empirical_bayes(config):
+        return f"{note}, even if they differ."
+    return f"{note}; if they differ, try --algorithm empirical-bayes."
 
 
 def _suits_empirical_bayes(config: Mapping[str, Any]) -> bool:

@@ -17,6 +17,7 @@ from dmtl.results._advice import advise_on_loss
 from dmtl.results._defence_table import UNSCREENED
 from dmtl.results._following import describe_following
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
+from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES
 from dmtl.results._sites import has_ended, site_warnings
 from dmtl.results.baseline import better_baseline, learns_alone
 from dmtl.results.checkpoints import loss_marker
@@ -71,10 +72,12 @@ class Ending(NamedTuple):
     """that the training losses were still falling, where that is no reason for a warning"""
     absent: str = ""
     """that these sentences leave out the ranks of other hosts"""
+    log_loss: str = ""
+    """the same comparison for predicted probabilities, since error rates hardly differ if a class is rare"""
 
     def list_figures(self) -> list[str]:
         """Return the lines with the errors of the run and of what it is compared with."""
-        return [text for text in (self.error, self.unpersonalised, self.alone, self.absent) if text]
+        return [text for text in (self.error, self.unpersonalised, self.alone, self.log_loss, self.absent) if text]
 
     def lines(self) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each with whether it is a warning."""
@@ -131,6 +134,7 @@ def read_ending(
         following=following,
         advice=advice,
         unpersonalised=_describe_unpersonalised(last),
+        log_loss=_describe_log_loss(config, first, last),
         may_be_isolated=any(map(_has_rejected_all, last.values())),
     )
 
@@ -157,6 +161,23 @@ def _describe_unpersonalised(last: Mapping[int, Mapping[str, Any]]) -> str:
     key = f"method_{metric}"
     errors = _collect_errors({rank: {metric: line[key]} for rank, line in last.items() if key in line})
     return f"before personalising: {errors}" if errors.values else ""
+
+
+def _describe_log_loss(config: Mapping[str, Any], first: Mapping[int, Any], last: Mapping[int, Any]) -> str:
+    """Return a classifier's log loss, and those to compare it with that are known for the same ranks."""
+    if (config.get("task") or {}).get("name") not in PROBABILISTIC_LOSSES:
+        return ""
+    tested = {rank: line for rank, line in last.items() if "test_error" in line}
+    losses: dict[str, list[Any]] = {
+        "test log loss: {}": [line.get("test_loss") for line in tested.values()],
+        "; {} without personalising": [line.get("method_test_loss") for line in tested.values()],
+        "; {} alone": [read_alone(first.get(rank, {})).get("test_loss") for rank in tested],
+    }
+    parts = [
+        phrase.format(_Errors("test_loss", values)) if values and all(isinstance(one, float) for one in values) else ""
+        for phrase, values in losses.items()
+    ]
+    return "".join(parts) if parts[0] else ""
 
 
 def judge_losses(

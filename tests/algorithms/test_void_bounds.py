@@ -56,7 +56,7 @@ def test_the_warning_has_the_numbers_of_the_bound_and_its_advice_works():
         return void(dmtl.simulate(GRAPH, TASKS, f"pdmm:cap={cap}", byzantine={0: "nan"}, rounds=1).warnings)
 
     rank, reach, size, below = re.search(
-        r"rank (\d) by (.+), and its length is (.+)\. Lower cap below (.+?),", warnings(5)[0]
+        r"rank (\d) by more than its own size \((.+) against (.+)\)\. .* cap, now 5, .* below (.+?),", warnings(5)[0]
     ).groups()
     least = np.linalg.eigvalsh(TASKS[int(rank)].curvature(ALONE[0]))[0]
     assert float(reach) == pytest.approx(3 * 5 / least, rel=0.01)

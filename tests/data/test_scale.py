@@ -143,7 +143,7 @@ def plan_rare_column(tmp_path, usual, odd, **settings):
 def test_filled_gaps_and_rounding_set_no_scale_except_in_stored_runs(tmp_path, usual, odd, standardise, unit):
     planned = plan_rare_column(tmp_path, usual, odd, standardise=standardise)
     assert planned.scaling(1)[0].deviation == pytest.approx(unit)
-    assert np.abs(planned.dataset(1).x).max() < 0.1
+    assert np.abs(planned.dataset(1).x).max() < 1e-6
     stored = plan_rare_column(tmp_path, usual, odd, standardise=standardise, format=9)
     assert stored.scaling(1)[0].deviation < 0.01
 
@@ -153,3 +153,12 @@ def test_small_but_real_variation_keeps_its_scale_against_a_minority(mean, devia
     honest = Statistics(np.array([mean]), np.array([deviation**2]))
     liar = honest._replace(variance=np.array([0.25]))
     assert common_scale([honest] * 5 + [liar] * 4, strict=True).deviation / deviation == pytest.approx(1)
+
+
+def test_the_unit_of_a_column_with_gaps_is_that_of_its_known_values(tmp_path):
+    pytest.importorskip("pandas")
+    rows = [f"{task},{cell},{row}.5" for task in "abc" for row, cell in enumerate([-3, 3] * 3 + [""] * 30)]
+    (tmp_path / "t.csv").write_text("\n".join(["task,dose,y", *rows]))
+    for standardise in ("common", "own"):
+        planned = plan(load({"data": f"{tmp_path / 't.csv'},missing=mean", "test": 0, "standardise": standardise}))
+        assert planned.scaling(0)[0].deviation == pytest.approx(3)

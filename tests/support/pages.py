@@ -51,7 +51,9 @@ CHINESE = {
 _BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 _NUMBER = re.compile(r"(\d+(?:\.\d+)?(?:e[-+]?\d+)?)")
 _PICTURE = re.compile(r"\]\((images/[^)]+)\)")
-_PROGRESS = re.compile(r"^dmtl: (round \d+( of \d+)?, loss .+|.* has stopped moving: .*|.* \(\d+ s\))\n", re.MULTILINE)
+_PROGRESS = re.compile(
+    r"^dmtl: (round \d+( of \d+)?, loss .+|this run goes on .*|.* has stopped moving: .*|.* \(\d+ s\))\n", re.MULTILINE
+)
 """lines that a log gets every few seconds, and a terminal never"""
 _TIME = re.compile(r" ?(s|ms|seconds|minutes)\b")
 

@@ -65,7 +65,7 @@ def check(as_json: bool, b: int | None, hosts: int, **flags: Any) -> None:
 
 @click.command()
 @click.argument("spec")
-@click.option("--ranks", "--nodes", type=int, help="Number of ranks. Default: what SPEC determines, or else 8.")
+@click.option("-n", "--ranks", "--nodes", type=int, help="Number of ranks. Default: what SPEC determines, or else 8.")
 @click.option("--weights", default="auto", show_default=True, help="Mixing weights.")
 @click.option("--seed", type=int, default=0, show_default=True, help="Seed of a random graph.")
 @click.option("--draw", metavar="FILE", help="Draw the graph into a PNG, SVG or PDF file.")

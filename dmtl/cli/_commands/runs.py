@@ -87,6 +87,16 @@ def rejoin(run_folder: str, rank: int, trust_code: bool, quiet: bool) -> int:
     return start.rejoin(reader({"resume": run_folder, "trust_code": trust_code})(), rank, quiet)
 
 
+class _PlotKind(click.Choice):  # type: ignore[type-arg]  # It is generic only in recent versions of click.
+    """The kinds of figures, which are easily taken for the name of their file."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return a kind, and point to the right option for a file."""
+        if "." in value:
+            self.fail(f"it takes one of {', '.join(self.choices)}. For a file, give --figure {value}.", param, ctx)
+        return super().convert(value, param, ctx)
+
+
 @click.command()
 @click.argument("runs", nargs=-1, required=True)
 @click.option("--all", "everything", is_flag=True, help="Print all tables: each rank, traffic, messages and screens.")
@@ -105,7 +115,7 @@ def rejoin(run_folder: str, rank: int, trust_code: bool, quiet: bool) -> int:
     "--plot",
     "plots",
     multiple=True,
-    type=click.Choice(["convergence", "gap", "relations", "features", "trust"]),
+    type=_PlotKind(["convergence", "gap", "relations", "features", "trust"]),
     help="Write this figure as PNG and PDF, and its numbers as CSV. May be repeated.",
 )
 @click.option(
@@ -140,8 +150,16 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
 
     RUNS are their folders. The result is a table, or with --html a page with figures.
     """
+    from pathlib import Path
+
     from dmtl.cli.study import is_study, report_study
 
+    for page in map(Path, runs):
+        if html and page.suffix.lower() in (".html", ".htm") and not page.is_dir():
+            stem = page.with_suffix("")
+            raise click.UsageError(
+                f"--html takes no file name. Give --html --out {stem} to write the page into that folder."
+            )
     if click.get_current_context().get_parameter_source("width") == click.core.ParameterSource.DEFAULT:
         study["width"] = 0  # The panels decide.
     if len(runs) == 1 and is_study(runs[0]):

@@ -153,8 +153,12 @@ def _assess_force(plan: Plan, limit: ForceLimit, attackers: Mapping[int, int]) -
         return Guarantee(Claim(width, f"{_ANY_ATTACKERS}; assumes that the run converges", Evidence.PROVED).describe())
     remedy = "Use"
     if widest.share < inf:
-        largest = getattr(plan.method, limit.setting) / widest.share
-        remedy = f"Lower {limit.setting} below {largest:.2g}, raise l2, or use"
+        value = getattr(plan.method, limit.setting)
+        remedy = (
+            f"The method's setting {limit.setting}, now {value:.3g}, limits the pull of each neighbour. "
+            f"A bound needs it below {value / widest.share:.2g}, which also weakens honest neighbours. "
+            "Lower it, raise the loss's l2, or use"
+        )
     name = plan.config.algorithm["name"]
     warning = (
         f"the bound of {name!r} is void on these data for {sum(ball.share >= 1 for ball in balls)} of {len(balls)} "
@@ -166,7 +170,10 @@ def _assess_force(plan: Plan, limit: ForceLimit, attackers: Mapping[int, int]) -
 def _describe_vacuous(ball: Ball) -> str:
     if ball.share == inf:
         return f"nothing is known to resist a force on the model of rank {ball.rank}"
-    return f"messages may move the model of rank {ball.rank} by {ball.radius:.3g}, and its length is {ball.norm:.3g}"
+    return (
+        f"attackers could move the model of rank {ball.rank} by more than its own size "
+        f"({ball.radius:.3g} against {ball.norm:.3g})"
+    )
 
 
 def _assess_anchor(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from itertools import combinations
 
 from dmtl._inputs.cells import NUMBERS, kind_of
 from dmtl.network.generators._margins import Rows
@@ -15,6 +16,7 @@ __all__ = [
     "check_header",
     "check_matrix",
     "check_not_by_position",
+    "check_not_coordinates",
     "check_not_mutual",
     "check_other_columns",
     "check_separator",
@@ -24,7 +26,35 @@ __all__ = [
 
 NEIGHBOUR = re.compile(r"neighbou?r|adjacen|^(nbr?|adj|peer)s?[\W_\d]*$", re.IGNORECASE)
 """The names of columns of neighbours."""
+_AXIS = re.compile(r"lat(itude)?|lon(g|gitude)?|lng|easting|northing", re.IGNORECASE)
+_FRACTION = re.compile(r"-?\d*[.,]\d*[1-9]0*")
 _NEIGHBOURS_OR_LINKS = "its lines may list the neighbours of a node; give form=neighbours or form=links"
+
+
+def check_not_coordinates(rows: Rows) -> None:
+    """Check that the rows are not sites with their positions: each site once, and no column of other sites."""
+    if len(rows) < 3 or len(rows[0]) < 3:
+        return
+    columns = [{*column} for column in zip(*rows[1:], strict=True)]
+    axes = [
+        index
+        for index, cells in enumerate(columns)
+        if all(kind_of(cell) in NUMBERS for cell in cells)
+        and (_AXIS.fullmatch(rows[0][index]) or any(_FRACTION.fullmatch(cell) for cell in cells))
+    ]
+    others = [cells for index, cells in enumerate(columns) if index not in axes]
+    if len(axes) < 2 or not others:
+        return
+    # The ends of links share nodes, except in a graph with two sides, where a node of one side repeats.
+    is_unique = all(len(cells) == len(rows) - 1 for cells in others[:2])
+    has_shared_nodes = not columns[0].isdisjoint(columns[1]) or any(
+        one & other for one, other in combinations(others, 2)
+    )
+    if is_unique and not has_shared_nodes:
+        raise ValueError(
+            "it looks like coordinates of sites, and a graph needs links; list pairs of neighbouring sites under the "
+            "header source,target, or give form=links if these are links"
+        )
 
 
 def check_not_mutual(rows: Rows) -> None:

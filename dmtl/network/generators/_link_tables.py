@@ -23,6 +23,7 @@ from dmtl.network.generators._link_doubts import (
     check_bare_rows,
     check_header,
     check_matrix,
+    check_not_coordinates,
     check_not_mutual,
     check_other_columns,
     check_separator,
@@ -144,6 +145,8 @@ def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") ->
     graph = nx.DiGraph() if choices.directed else nx.Graph()
     if choices.strict and choices.form == "auto":
         check_not_mutual(rows)
+        if rows and SOURCES.isdisjoint(map(_word, rows[0])):
+            check_not_coordinates(rows)
     listed = without_margins(rows, choices) if choices.revised else rows
     try:
         links, has_named_ends, unused_column = _links(listed, separator, choices)

@@ -17,6 +17,8 @@ __all__ = ["describe_extrapolation", "record_training_moments", "use_scale_of_ru
 
 FAR = 8
 """Standard deviations of a column, in the task or on the scale of the run if that is wider."""
+_LEAST_INDICATOR_DEVIATION = 0.01
+"""That of a single 1 among 10,000 rows. A column that varied less in training was nearly constant."""
 
 
 def record_training_moments(model: Model, task: Task) -> Model:
@@ -89,5 +91,6 @@ def _find_far_cells(rows: Any, low: Vec, high: Vec) -> tuple[NDArray[np.int64], 
         return cells.row[is_far], cells.col[is_far], cells.data[is_far]
     # The mean of an indicator lies between its two values.
     is_indicator = ((rows == 0) | (rows == 1)) & (np.abs(low + high - 1) <= 1 + 1e-6)
+    is_indicator &= high - low >= 2 * FAR * _LEAST_INDICATOR_DEVIATION
     indices, columns = np.nonzero(((rows < low) | (rows > high)) & ~is_indicator)
     return indices, columns, rows[indices, columns]

@@ -9,6 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.results.report.figures import RED, literal, new_figure
+from dmtl.results.report.formatting import MANY_RANKS
 from dmtl.results.report.layouts import layout
 from dmtl.results.report.reader import RankRun, Run
 
@@ -43,7 +44,8 @@ def trust_colours(unjudged: str = UNJUDGED) -> Colormap:
 
 def trust_map(run: Run, title: str) -> Figure:
     """Return the graph; each arrow has the colour of the receiver's trust in the sender at the last evaluation."""
-    figure = new_figure(4.4, 4.0) if run.size <= _FEW else new_figure(6.4, 5.4)
+    growth = float(np.clip(run.size / MANY_RANKS, 1, 2.5)) ** 0.5  # Each rank keeps its area, up to a page's width.
+    figure = new_figure(4.4, 4.0) if run.size <= _FEW else new_figure(6.4 * growth, 5.4 * growth)
     axes = figure.add_subplot()
     _add_legend(figure, axes, run, draw_trust(axes, run, title))
     return figure
