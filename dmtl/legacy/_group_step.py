@@ -14,6 +14,8 @@ __all__ = ["choose_group_step"]
 class _Format9(GroupStep):
     """It judges each first model without regard to the others, and has the group's last models as a third centre."""
 
+    ties_level = False
+
     def find_echoes(self, own: OwnRows, first_slopes: Block, last_slopes: Block) -> Mask:
         return compute_misfits(own, first_slopes) <= compute_echo_limit(own)
 

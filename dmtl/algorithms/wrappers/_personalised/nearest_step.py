@@ -77,6 +77,9 @@ class _Neighbours(NamedTuple):
 class GroupStep:
     """The step described above. ``legacy._group_step`` overrides some parts of it for stored runs."""
 
+    ties_level = True
+    """Whether only a task with related slopes shares its level."""
+
     @np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
     def __call__(self, task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat, ranks: int) -> Vec:
         """Return the rank's model (d,), from its neighbours' finite first and last models (k, d) among ``ranks``."""
@@ -124,7 +127,9 @@ class GroupStep:
             related = _sharpen(own, related)
         # Averaging k models that are as good as the local one would remove the share k / (k + 1) of its error.
         used = len(first_slopes)
-        return own.conclude(related, unrelated=0.5, models=neighbours.last_models, stake=used / (used + 1))
+        return own.conclude(
+            related, unrelated=0.5, models=neighbours.last_models, stake=used / (used + 1), ties_level=self.ties_level
+        )
 
     def weigh_centres(self, group_weights: Vec, equal_weights: Vec, selection_cost: float) -> tuple[Mat, Vec]:
         """Return the neighbours' weights (a, k) in each centre, and its prior (a,). Only centre 0 has first models."""
