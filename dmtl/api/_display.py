@@ -92,6 +92,9 @@ def read_display(plan: Plan, outcome: Outcome, folder: Path) -> tuple[Display, l
     """Return the results in a run folder, its last warnings, and how far neural networks followed their neighbours."""
     ending = read_ending(folder, plan.topology.size, plan.byzantine, plan.last_third, minimises(plan))
     run = read_run(folder)
+    for rank in run.ranks:  # A stream's regret is not shown, and computing it would limit the caller's memory.
+        if "online_rows" in rank.table:
+            rank.table["online_rows"].fill(0)
     report = summarise(run)
     site_warnings = [*ending.sites, *describe_flagged(read_model_summary(folder, run.algorithm))]
     lines = [outcome.ending, *(f"warning: {text}" for text in site_warnings)]

@@ -7,6 +7,7 @@ caller names a folder, it is temporary.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import fields
 from numbers import Integral
@@ -95,4 +96,9 @@ def _spell_tasks(tasks: Any) -> str | None:
     names = list(tasks) if isinstance(tasks, Iterable) else []
     if not names or not all(isinstance(name, str | Integral) for name in names):
         raise ConfigError("beside data, tasks chooses among its tasks. Give a text such as '0-9', or a list of names.")
+    if numeral := next((name for name in names if isinstance(name, str) and re.fullmatch(r"0|[1-9]\d*", name)), ""):
+        raise ConfigError(
+            f"tasks has the name {numeral!r}, which would be read as a position. Give positions as integers from 0, or "
+            "pass only the rows of these tasks."
+        )
     return ",".join(map(str, names))

@@ -93,6 +93,17 @@ def test_only_a_named_folder_stays(shops, tmp_path, monkeypatch):
     assert_equal_models(result, "kept")
 
 
+def test_a_stream_is_not_repeated_for_its_regret(monkeypatch):
+    monkeypatch.setattr("dmtl.results.report.stream.hindsight", lambda *_: pytest.fail("it has read the rows again"))
+    assert "mean test" in repr(dmtl.simulate("ring", "synthetic", "diffusion", stream=2, step_size=0.1, rounds=3))
+
+
+def test_models_of_shifted_features_do_not_predict():
+    result = dmtl.simulate("ring", "synthetic", "laplacian", shift="noise", transport="simulated-async", rounds=3)
+    with pytest.raises(dmtl.ConfigError, match="without a shift"):
+        result.predict([[0.0]], 0)
+
+
 def test_a_result_of_arrays_shows_the_errors_of_its_honest_ranks():
     arrays = [(rows, rows @ [2, -1] + 5) for rows in np.random.default_rng(0).normal(size=(5, 30, 2))]
     result = dmtl.simulate("complete", arrays, "laplacian", byzantine=[4], test=0.3, rounds=5)
@@ -112,6 +123,7 @@ def test_a_result_of_arrays_shows_the_errors_of_its_honest_ranks():
         ({"data": None, "tasks": None}, "has no rows"),
         ({"data": None, "tasks": [([[1]], [1])], "tune": True}, "no argument 'tune'"),
         ({"tasks": 10}, "chooses among"),
+        ({"tasks": ["1", "2"]}, "read as a position"),
         ({"target": "gsp"}, "names a column of a table"),
         ({"topology": "ring"}, "only graph"),
         ({"transport": "sync"}, "needs MPI"),

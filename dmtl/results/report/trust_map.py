@@ -29,7 +29,7 @@ TRUST = "trust of the receiver in the sender"
 MOST_NAMES = 60
 """ranks up to which nodes have names"""
 _FEW = 12
-"""Up to so many ranks a random graph is drawn on a circle, where no link crosses a rank or its name."""
+"""Up to so many ranks a random or given graph is drawn on a circle, where no link crosses a rank or its name."""
 UNJUDGED = "#bbbbbb"
 _FAINT = 0.3
 """The opacity of the other links in a run that has links from Byzantine ranks."""
@@ -76,7 +76,7 @@ def _layout(run: Run) -> Positions:
     graph.add_nodes_from(range(run.size))
     graph.add_edges_from((source, rank.rank) for rank in run.ranks for source in rank.sources)
     spec = dict(run.config.get("topology", {"name": "unknown"}))
-    is_small_random = run.size <= _FEW and spec["name"] in ("random-regular", "erdos-renyi")
+    is_small_random = run.size <= _FEW and spec["name"] in ("random-regular", "erdos-renyi", "graph")
     return dict(enumerate(layout(graph, {"name": "ring"} if is_small_random else spec)))
 
 
