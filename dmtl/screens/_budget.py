@@ -30,7 +30,7 @@ class Budgeted(Screen):
     def __post_init__(self) -> None:
         if self.budget < 0:
             # a screen is registered under the name of its file
-            name = type(self).__module__.rpartition(".")[2].replace("_", "-")
+            name = type(self).__module__.rpartition(".")[2].lstrip("_").replace("_", "-")
             raise ConfigError(
                 f"{name!r} has {self.letter}={self.budget}. "
                 f"{self.letter} is the number of Byzantine neighbours, at least 0."

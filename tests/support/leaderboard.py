@@ -1,0 +1,22 @@
+"""Add the errors of new screens and attacks to the stored leaderboard: ``python -m tests.support.leaderboard``."""
+
+from pathlib import Path
+
+from dmtl.cli.leaderboard import measure
+from dmtl.study.leaderboard import SCREENS
+
+
+def complete_board(board, folder, jobs=0):
+    """Compute the cells that a board's file lacks, and drop those of components that are gone.
+
+    The runs are kept in the ``folder``, so an interrupted call goes on where it stopped.
+    """
+    stored = board.published()
+    runs = list(board.runs([board.spec(name) for name in board.list_rows()], None))
+    errors = stored | measure([(cell, options) for cell, options in runs if cell not in stored], folder, jobs)
+    cells = {cell for cell, _ in runs}
+    board.write({cell: values for cell, values in errors.items() if cell in cells}, board.file)
+
+
+if __name__ == "__main__":
+    complete_board(SCREENS, Path("runs/leaderboard"))
