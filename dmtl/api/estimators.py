@@ -27,6 +27,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.tables.table import Text
 from dmtl.experiment._defence.budget import with_budget
 from dmtl.experiment._inferences import log_inferences
+from dmtl.experiment._rank_order import may_name_nodes
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.settings import gathered, overridden
@@ -210,6 +211,8 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         source = {"name": "arrays", "task": self.task} if isinstance(self.task, str) else {"name": "arrays"}
         settings = overridden(gathered(parameters), overrides | {"data": Given(source, data)})
         config = load(settings)
+        if config.rank_order == "auto" and may_name_nodes(config.topology):
+            config = load(settings | {"rank_order": "nodes"})  # Programs rely on this order of the rows of coef_.
         if len(data.tasks) > 1 or config.partition != NATURAL or self._is_rank():
             return config
         # A single task learns alone, but a wrong name should not wait for other data to show.

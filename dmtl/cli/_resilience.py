@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
+from dmtl._inputs.text import list_some
 from dmtl.cli._console import Line, format_ranks, plural
 from dmtl.core.types import Needs, Screen
 from dmtl.experiment._defence.draws import find_capacity_in_draws
@@ -89,7 +90,13 @@ def capacity_anywhere(topology: Topology, screen: Screen, changing: ChangingGrap
 def screen_lines(plan: Plan) -> list[Line]:
     """Return the section of ``dmtl check`` about the screen and the Byzantine ranks."""
     byzantine = sorted(plan.byzantine)
-    lines = [Line("byzantine_ranks", byzantine, f"{len(byzantine)}: {_name_ranks(byzantine)}" if byzantine else "none")]
+    names = [plan.label(rank) for rank in byzantine if plan.label(rank) not in (str(rank), f"rank {rank}")]
+    tasks = f" ({list_some(names, 6)})" if names else ""
+    lines = [
+        Line(
+            "byzantine_ranks", byzantine, f"{len(byzantine)}: {_name_ranks(byzantine)}{tasks}" if byzantine else "none"
+        )
+    ]
     if Needs.UNSCREENED in plan.algorithm.needs:
         how = "screens by itself" if name_defence(plan) == BUILT_IN else "asks no screen"
         return [*lines, Line("screen", None, f"{name_defence(plan)}: {plan.config.algorithm['name']!r} {how}")]

@@ -35,7 +35,7 @@ from dmtl.study._comparison import Outline, keep_varied, list_replacements, outl
 from dmtl.study._figures import draw
 from dmtl.study._former_stars import restore_former_stars
 from dmtl.study._plots.sources import arrange_study
-from dmtl.study._references import count_ranks, has_open_bound, make_reference, set_open_bounds
+from dmtl.study._references import Networks, has_open_bound, make_reference, set_open_bounds, share_rank_order
 from dmtl.study._results import GRID, OWN, Grid, Ranks, Result, read_format, read_grid
 from dmtl.study._scored_ranks import score_common_ranks
 from dmtl.study._shared_scale import TRUTHFUL_SCALES, needs_truthful_scales
@@ -247,21 +247,21 @@ def _list_settings(
     study: Study, number: int, mpi: bool, inferences: list[str]
 ) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
     """Yield the chosen values of each run, and all its settings in the format ``number``."""
-    ranks = 0
-    ranks_by_data: dict[str, int] = {}
-    for values in combinations(study):
-        raw = _settings(study, values)
-        raw["format"] = min(raw.get("format", number), number)  # Further runs stay comparable with earlier ones.
+    cells = [(values, _settings(study, values)) for values in combinations(study)]
+    for _, given in cells:
+        given["format"] = min(given.get("format", number), number)  # Further runs stay comparable with earlier ones.
+    rank_order = share_rank_order(given for values, given in cells if not values["seed"])
+    if rank_order.get("rank_order") == "tasks":
+        inferences.append("numbers of ranks count the tasks of the data, so that they mean the same on every graph.")
+    networks = Networks()
+    for values, given in cells:
+        raw: dict[str, Any] = given | (rank_order if given.get("rank_order", "auto") == "auto" else {})
         raw |= {"transport": "sync"} if mpi and raw.get("transport", "auto") == "auto" else {}
         # Leaving out the seeds on which a screen is overwhelmed would flatter it.
         if raw.get("byzantine") or {"byzantine", *_THREATS} & study.over.keys():
             raw.setdefault("force", True)
         if has_open_bound(raw):
-            if not values["seed"]:
-                data = describe_data(raw)
-                ranks = ranks_by_data.get(data) or count_ranks(raw)
-                ranks_by_data[data] = ranks
-            raw = set_open_bounds(raw, ranks)
+            raw = set_open_bounds(raw, networks.build(raw))
             inferences.append(_OPEN_BUDGET)
         yield values, raw
 

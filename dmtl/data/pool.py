@@ -88,6 +88,8 @@ class Pool:
     """the rough hash of all ranks' rows, if a process has computed it and then kept only its own"""
     pixel_bounds: tuple[float, float] | None = None
     """the rounded range of the pixels of all ranks, in the units of ``x``; None: unknown, or the rows are no images"""
+    positions: tuple[int, ...] = ()
+    """the position of each task in the data, by which it draws its test rows; empty if that is its rank"""
 
     def take_rows(self, rows: NDArray[np.int64]) -> Pool:
         """Return the pool of these rows, with the same tasks and classes."""

@@ -138,7 +138,8 @@ def divisions(
     sizes = np.array([*map(len, rows)])
     owner = np.arange(len(rows)).repeat(sizes)
     fixed = None if pool.test is None or not test else pool.test[every]
-    part = _parts(pool, every, owner, (test, held_out), fixed, list(streams(seed, Purpose.PARTITION, ranks)))
+    positions = [pool.positions[rank] for rank in ranks] if pool.positions else ranks
+    part = _parts(pool, every, owner, (test, held_out), fixed, list(streams(seed, Purpose.PARTITION, positions)))
     training = np.bincount(owner[is_training(part)], minlength=len(rows))
     for index in np.flatnonzero(training == 0).tolist():
         task = _single_task(pool, rows[index])

@@ -11,6 +11,7 @@ from typing import Any, Literal, TypeVar
 import msgspec
 
 from dmtl.core.errors import ConfigError, unknown
+from dmtl.experiment._defence.byzantine_count import is_name
 from dmtl.experiment._translation import translate_components
 from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine, overridden, read_file, spelled
 from dmtl.experiment.specs import LARGEST, Spec
@@ -64,7 +65,8 @@ class ByzantineGroup(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
 
     count: int | str = 0
     """The number of ranks to place in addition to ``ranks``, or a text such as ``"20%"`` or ``"2@hubs"``."""
-    ranks: tuple[int, ...] = ()
+    ranks: tuple[int | str, ...] = ()
+    """Ranks, or the names of their tasks. The configuration of a plan has only ranks."""
     attack: Spec | None = None
     """What replaces their messages. With None, they send honest ones."""
     poison: Spec | None = None
@@ -123,7 +125,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     byzantine : list of dict, optional
         Groups of Byzantine ranks, each with the keys ``count`` or ``ranks``, and ``attack`` or ``poison``. A
         count is a number or a share such as ``"20%"``. Its ranks are drawn at random; ``"20%@hubs"`` takes those with
-        the most neighbours, and ``"20%@cut"`` those that cut the graph worst.
+        the most neighbours, and ``"20%@cut"`` those that cut the graph worst. ``ranks`` may have the names of tasks.
     rounds : int, default=0
         The largest number of communication rounds. With 0, the run continues until convergence, or for at least 300
         rounds if ranks cannot detect that together.
@@ -229,6 +231,10 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         rows are used, unless `eval_every` is 0 too and ten such evaluations would be costly.
     strict_scales : bool, default=True
         Whether the scale of a feature ignores filled gaps and rounding errors. It is false in runs up to release 0.9.0.
+    rank_order : {"auto", "tasks", "nodes", "former"}, default="auto"
+        Whether ranks follow the tasks or the nodes, if a graph names the tasks in another order than the data.
+        ``"auto"`` means the tasks, unless a setting refers to ranks by number. With ``"former"``, as up to release
+        0.9.0, the order of the nodes also changes the test rows and the drawn attackers.
 
     Raises
     ------
@@ -306,6 +312,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     truthful_scales: bool = False
     curve_rows: int = 0
     strict_scales: bool = True
+    rank_order: Literal["auto", "tasks", "nodes", "former"] = "auto"
 
     def __post_init__(self) -> None:
         components = translate_components({key: spelled(key, getattr(self, key)) for key in _SPELLED})
@@ -392,7 +399,9 @@ def _convert(plain: Mapping[str, Any], kind: type[S], where: str) -> S:
 
 def _parse_group(number: int, given: dict[str, Any]) -> ByzantineGroup:
     faults = {key: given.pop(key, None) for key in ("attack", "poison")}
-    return msgspec.structs.replace(_convert(given, ByzantineGroup, f"byzantine[{number}]"), **faults)
+    group = _convert(given, ByzantineGroup, f"byzantine[{number}]")
+    ranks = tuple(rank if is_name(rank) else int(rank) for rank in group.ranks)
+    return msgspec.structs.replace(group, ranks=ranks, **faults)
 
 
 def to_toml(config: Config) -> str:
@@ -417,6 +426,8 @@ def identity(config: Config) -> dict[str, Any]:
         plain.pop("inactive_links", None)
     if plain["shared_rows"] != "together":  # Only runs that have such rows get this value, from their plan.
         del plain["shared_rows"]
+    if config.rank_order == "auto":  # A plan replaces it wherever it has an effect.
+        del plain["rank_order"]
     if plain["weights"] == "auto":  # The digests of stored runs name the default "metropolis".
         plain["weights"] = "metropolis"
     return plain

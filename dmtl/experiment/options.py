@@ -191,7 +191,8 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "--byzantine",
             metavar="COUNT|SHARE|RANKS",
             help="Make ranks misbehave, to test a method: 2 or 20% at random, 20%@hubs with the most neighbours, "
-            "20%@cut where they cut the graph worst, or these: 3,7 (one rank: 3,). Default: none.",
+            "20%@cut where they cut the graph worst, these ranks: 3,7 (one rank: 3,), or these tasks: "
+            "Birr,Dublin. Default: none.",
         ),
         click.option(
             "--attack",

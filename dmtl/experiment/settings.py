@@ -4,7 +4,7 @@ A component is a string, a dictionary or an object, and a topology may also be a
 matrix. Byzantine ranks have four forms, of which the first two need ``attack=``, ``poison=`` or both:
 
     2, "20%", 0.2 or "20%@hubs"            that many ranks, drawn by the seed or placed as the text after @ says
-    [3, 7] or "3,7" (one rank: "3,")       these ranks
+    [3, 7] or "3,7" (one rank: "3,")       these ranks; here and below, the name of a task may stand for its rank
     {3: "alie", 7: SignFlip()}             each rank with its attack or poison
     [{"count": 2, "attack": "alie"}, ..]   groups, as a configuration stores them
 
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import re
 import sys
 import tomllib
 import zlib
@@ -52,6 +53,8 @@ _FLAGS = {"compress": "compressor", "split": "splits"}
 _IMAGE_SETS = ("images", "mnist", "fashion-mnist", "cifar10", "cifar100")
 """The data sources that give way to a folder of the same name with the user's tables."""
 _FAULTS = ("attack", "poison")
+_COUNT = re.compile(r"[-+.\d\s]*|[-+.,\d\s%]*@.*|.*%\s*")
+"""A text that is meant as a number or share of Byzantine ranks, perhaps with a mistake, and not as names."""
 
 
 def gathered(flags: Mapping[str, Any], stored: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -195,24 +198,26 @@ def _parse_groups(given: Any) -> list[dict[str, Any]]:
         try:
             value = [int(part) for part in text.split(",") if part.strip()] if "," in text else int(text)
         except ValueError:
-            count = parse_count(text)
-            return [{"attack": None, "poison": None, "count": text}] if count.number or count.share else []
+            if isinstance(value, float) or _COUNT.fullmatch(text):
+                count = parse_count(text)
+                return [{"attack": None, "poison": None, "count": text}] if count.number or count.share else []
+            value = [part.strip() for part in text.split(",") if part.strip()]
     if value is None or type(value) is int:
         return [{"attack": None, "poison": None, "count": value}] if value else []
     if isinstance(value, Mapping):
-        if all(type(_to_builtin(rank)) is int for rank in value):
-            return [{"ranks": [int(rank)], _name_fault(fault): fault} for rank, fault in value.items()]
+        if all(type(_to_builtin(rank)) in (int, str) and rank not in ("count", "ranks", *_FAULTS) for rank in value):
+            return [{"ranks": [_to_builtin(rank)], _name_fault(fault): fault} for rank, fault in value.items()]
     elif isinstance(value, Iterable):
         parts = [
             msgspec.structs.asdict(part) if isinstance(part, msgspec.Struct) else _to_builtin(part) for part in value
         ]
         if all(isinstance(part, Mapping) for part in parts):
             return [dict(part) for part in parts]
-        if all(type(part) is int for part in parts):
+        if all(type(part) in (int, str) for part in parts):
             return [{"attack": None, "poison": None, "ranks": parts}]
     raise ConfigError(
-        f"byzantine is {given!r}. Write a number, a list of ranks, a dictionary from ranks to attacks, or a list of "
-        f'tables: [{{ count = 1, attack = "NAME" }}].'
+        f"byzantine is {given!r}. Write a number, a list of ranks or names, a dictionary from these to attacks, or "
+        f'a list of tables: [{{ count = 1, attack = "NAME" }}].'
     )
 
 

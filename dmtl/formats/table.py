@@ -164,7 +164,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     },
     10: {
         "algorithm relationship-network": {"by_tensors": False},
-        "config": {"curve_rows": 0, "strict_scales": False},
+        "config": {"curve_rows": 0, "rank_order": "former", "strict_scales": False},
         "data samples": {"revised": False},
         "algorithm empirical-bayes": {"hedged": False},
         **{f"task {name}": {"limited": False} for name in ("poisson", "negative-binomial")},

@@ -11,7 +11,7 @@ from pathlib import Path
 from statistics import fmean
 
 from dmtl.results._defence import find_isolated
-from dmtl.results._defence_table import Defence
+from dmtl.results._defence_table import Defence, name_sites
 from dmtl.results._harm import average_influences
 from dmtl.results.ending import Ending
 from dmtl.results.report.formatting import number
@@ -38,13 +38,17 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None) ->
 def _describe_defence(defence: Defence) -> Iterator[str]:
     influences = {one.rank: one.influence.as_reported() for one in defence.ranks if one.influence}
     worst = None if defence.worst_rank is None else influences[defence.worst_rank]
+    labels = {one.rank: one.task for one in defence.ranks}
     if worst:
         mean = average_influences(influences.values())
         own = f"mean training loss: {number(mean.error)}; " if mean.metric == "loss" else ""
         yield f"{own}with the attackers silent: {number(mean.silent_error)}"
+    if attackers := [one.rank for one in defence.ranks if one.byzantine]:
+        yield f"attacked by {name_sites(attackers, labels)}"
     yield defence.outcome
-    if worst and worst.rise > 0 and defence.verdict != "stopped":
-        yield f"largest rise: rank {defence.worst_rank}, from {number(worst.silent_error)} to {number(worst.error)}"
+    if defence.worst_rank is not None and worst and worst.rise > 0 and defence.verdict != "stopped":
+        site = name_sites([defence.worst_rank], labels)
+        yield f"largest rise: {site}, from {number(worst.silent_error)} to {number(worst.error)}"
     if defence.guarantee:
         yield _describe_shares(defence)
         yield defence.guarantee

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from dmtl._inputs.kinds import Kind, find_kind
-from dmtl._inputs.text import list_some, visible
+from dmtl._inputs.text import visible
 from dmtl.core.errors import ResultsError
 from dmtl.core.message_status import WORDS
 from dmtl.experiment._defence.safeguard import name_defence
@@ -28,7 +28,7 @@ from dmtl.experiment.families import name_screen
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import read_models
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
-from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, Defence, Influence, RankWeight
+from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, Defence, Influence, RankWeight, name_sites
 from dmtl.results._model.fit_record import read_fit_record
 from dmtl.results._model.summary import FitSummary
 from dmtl.results._resumed_loops import append_continuations
@@ -247,7 +247,7 @@ def _describe_isolation(logs: _Logs) -> str:
     isolated = sorted(rank for rank, used in logs.used.items() if used <= attackers)
     if not isolated:
         return ""
-    who = f"rank {isolated[0]}" if len(isolated) == 1 else f"ranks {list_some(isolated, 3)}"
+    who = name_sites(isolated, {rank: visible(start.label) for rank, start in logs.starts.items()}, 3)
     if not logs.absent and len(isolated) == len(logs.starts) - len(attackers) > 1:
         who = "all honest ranks" if attackers else "all ranks"
     if any(logs.used[rank] for rank in isolated):

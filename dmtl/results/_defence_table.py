@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from statistics import fmean
 
-from dmtl._inputs.text import align
+from dmtl._inputs.text import align, list_some
 
-__all__ = ["NEGLIGIBLE_WEIGHT", "UNSCREENED", "Defence", "Influence", "RankWeight", "format_mean"]
+__all__ = ["NEGLIGIBLE_WEIGHT", "UNSCREENED", "Defence", "Influence", "RankWeight", "format_mean", "name_sites"]
 
 NEGLIGIBLE_WEIGHT = 0.005
 """A weight below this is printed as 0.00."""
@@ -99,6 +99,15 @@ class Defence:
     def format_table(self) -> str:
         """Return the rows as aligned text."""
         return "\n".join(f"  {line}".rstrip() for line in align(self.list_rows()) if self.ranks)
+
+
+def name_sites(ranks: Sequence[int], labels: Mapping[int, str], most: int = 6) -> str:
+    """Return some ranks for a sentence, by the names of their tasks if they have any."""
+    names = [labels.get(rank, "") for rank in ranks]
+    plural = "s" * (len(ranks) > 1)
+    if all(name in ("", str(rank), f"rank {rank}") for rank, name in zip(ranks, names, strict=True)):
+        return f"rank{plural} {list_some(ranks, most)}"
+    return (f"task{plural} " if all(map(str.isdecimal, names)) else "") + list_some(names, most)
 
 
 def format_mean(ranks: Sequence[RankWeight]) -> str:

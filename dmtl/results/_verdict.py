@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, UNSCREENED, Defence, Influence, RankWeight
+from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, UNSCREENED, Defence, Influence, RankWeight, name_sites
 from dmtl.results._harm import Harm, assess_harm, average_influences
 from dmtl.results.report.formatting import name_metric, number
 
@@ -60,7 +60,8 @@ def judge_attack(threat: Threat, screen: str, ranks: tuple[RankWeight, ...]) -> 
     else:
         verdict = "harmful" if harm.level == "harmful" else "bounded"
         outcome = f"{attack} {_describe_harm(harm, is_rejected=bool(weights) and not any(weights))}"
-        evidence = _list_figures(harm, influences, threat.sources[harm.worst_rank], attackers)
+        labels = {one.rank: one.task for one in ranks}
+        evidence = _list_figures(harm, influences, threat.sources[harm.worst_rank], attackers, labels)
     if threat.weakness and verdict != "stopped":
         is_unchecked = screen in UNSCREENED and min(weights, default=0) > 1 - NEGLIGIBLE_WEIGHT
         verdict = "undefended" if is_unchecked else "not bounded"
@@ -115,7 +116,13 @@ def _describe_harm(harm: Harm, is_rejected: bool) -> str:
     return f"was rejected in every logged round, and {effect}" if is_rejected else effect
 
 
-def _list_figures(harm: Harm, influences: Mapping[int, Influence], sources: Sequence[int], attackers: set[int]) -> str:
+def _list_figures(
+    harm: Harm,
+    influences: Mapping[int, Influence],
+    sources: Sequence[int],
+    attackers: set[int],
+    labels: Mapping[int, str],
+) -> str:
     """Return the errors with and without the attack; ``sources`` are the neighbours of the worst rank."""
     mean = harm.mean
     worst = influences[harm.worst_rank].as_reported()
@@ -125,13 +132,13 @@ def _list_figures(harm: Harm, influences: Mapping[int, Influence], sources: Sequ
     ]
     if worst.rise > 0:
         clauses.append(
-            f"worst off is rank {harm.worst_rank}, with {len(attackers.intersection(sources))} of {len(sources)} "
-            f"neighbours Byzantine: {_compare(worst)}"
+            f"worst off is {name_sites([harm.worst_rank], labels)}, with {len(attackers.intersection(sources))} "
+            f"of {len(sources)} neighbours Byzantine: {_compare(worst)}"
         )
     if harm.is_hidden:
         rank = max(influences, key=lambda rank: influences[rank].rise)
         clauses.append(f"mean {_compare(average_influences(influences.values()))}")
-        clauses.append(f"rank {rank} has {_compare(influences[rank])}")
+        clauses.append(f"{name_sites([rank], labels)} has {_compare(influences[rank])}")
     return "; ".join(clauses)
 
 

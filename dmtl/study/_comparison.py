@@ -55,7 +55,7 @@ _TRAINING = "training"
 _REPLACED = "replaced"
 """The owner of the sentence on each setting whose stated value a decision has overruled."""
 _ABSENT = "none"
-_UNCOMPARED = ("name", "out", "seed", "format", "force", "eval_every", "curve_rows", "personalise")
+_UNCOMPARED = ("name", "out", "seed", "format", "force", "eval_every", "curve_rows", "rank_order", "personalise")
 """These change no model, or pair the runs, or have a mark of their own in each cell."""
 _MOST_VALUES = 4
 """Of more numbers than these, a sentence gives only the smallest and the largest."""

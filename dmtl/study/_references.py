@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -10,14 +10,17 @@ import msgspec
 
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._defence.budget import choose_budget, list_open_budgets, with_budget
+from dmtl.experiment._rank_order import choose_rank_order, may_name_nodes
 from dmtl.experiment.config import Config, load, true_format
 from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import describe_screen, make_screen
-from dmtl.experiment.stages.network import network_of
+from dmtl.experiment.specs import describe_screen, make, make_screen
+from dmtl.experiment.stages.data import NATURAL
+from dmtl.experiment.stages.network import Network, Sites, network_of, network_on
 from dmtl.formats.table import FIRST_FORMAT_WITH_BEST_ALONE
+from dmtl.network.weights import Graph
 from dmtl.results.baseline import BEST_ALONE, choose_baseline
 
-__all__ = ["count_ranks", "has_open_bound", "make_reference", "set_open_bounds"]
+__all__ = ["Networks", "has_open_bound", "make_reference", "set_open_bounds", "share_rank_order"]
 
 _COOPERATION = (
     *("byzantine", "screen", "compressor", "tune", "held_out", "private", "stop", "personalise"),
@@ -47,20 +50,51 @@ def has_open_bound(raw: Mapping[str, Any]) -> bool:
     return any(list_open_budgets(load(raw).screen))
 
 
-def count_ranks(raw: Mapping[str, Any]) -> int:
-    """Return the number of ranks of a run, which its data or its graph may decide."""
-    alone = {name: value for name, value in raw.items() if name not in _COOPERATION}
-    return load(raw).ranks or plan(load(alone | {"algorithm": "local:step_size=1"})).topology.size
+def share_rank_order(cells: Iterable[Mapping[str, Any]]) -> dict[str, str]:
+    """Return the setting that gives each task one rank in all cells and their references, if they need it."""
+    configs = [load(raw) for raw in cells]
+    orders = {choose_rank_order(config)[0] for config in configs if config.rank_order == "auto"} - {"tasks"}
+    if not orders:
+        return {}
+    has_one_graph = all(config.topology == configs[0].topology for config in configs)
+    return {"rank_order": min(orders) if has_one_graph else "tasks"}
 
 
-def set_open_bounds(raw: Mapping[str, Any], ranks: int) -> dict[str, Any]:
+class Networks:
+    """Builds the networks of a study's runs before their screens are known, and reads the data as rarely as it can."""
+
+    def __init__(self) -> None:
+        self._layouts: dict[str, tuple[int, Graph, Sites]] = {}
+
+    def build(self, raw: Mapping[str, Any]) -> Network:
+        """Return the network of a run, with its Byzantine ranks."""
+        config = load(raw)
+        members = [member for group in config.byzantine for member in group.ranks]
+        size = config.ranks or self._lay_out({**raw, "seed": 0})[0]
+        if not may_name_nodes(config.topology) and all(member in range(size) for member in members):
+            return network_of(config, size)
+        _, graph, sites = self._lay_out(raw)
+        return network_on(graph, make("topology", config.topology), config, sites)
+
+    def _lay_out(self, raw: Mapping[str, Any]) -> tuple[int, Graph, Sites]:
+        alone = {name: value for name, value in raw.items() if name not in _COOPERATION}
+        alone["algorithm"] = "local:step_size=1"
+        key = repr(alone)
+        if key not in self._layouts:
+            run = plan(load(alone))
+            sites = Sites(run.pool.labels, run.pool.positions) if run.config.partition == NATURAL else Sites()
+            self._layouts[key] = run.topology.size, run.topology.given, sites
+        return self._layouts[key]
+
+
+def set_open_bounds(raw: Mapping[str, Any], network: Network) -> dict[str, Any]:
     """Return the settings with each open bound of the screen set to the most Byzantine neighbours of an honest rank.
 
     The bound is at least 1. It is lower if the screen could not work with that bound on some rank's neighbours; the
     run is then beyond the screen's guarantee.
     """
     config = load(raw)
-    budget = choose_budget(config.screen, network_of(config, ranks))
+    budget = choose_budget(config.screen, network)
     chain = with_budget(config.screen, budget)
     with suppress(ConfigError):  # The budget may have no default.
         if describe_screen(make_screen(config.screen)) == describe_screen(make_screen(chain)):

@@ -160,8 +160,9 @@ def test_tasks_sit_on_the_nodes_of_their_names(tmp_path):
     (tmp_path / "own.edges").write_text("west north\nnorth south\nsouth east\n")
     settings = {"data": str(tmp_path / "own.csv"), "topology": f"file:{tmp_path / 'own.edges'}"}
     planned = plan(load({**settings, "targets": "none"}))
-    assert [planned.label(rank) for rank in range(4)] == ["west", "north", "south", "east"]
-    assert [planned.dataset(rank).y[0] for rank in range(4)] == [3.5, 1.5, 2.5, 0.5]
+    assert [planned.label(rank) for rank in range(4)] == names
+    assert [planned.topology.sources(rank) for rank in range(4)] == [(2,), (2, 3), (0, 1), (1,)]
+    assert [planned.dataset(rank).y[0] for rank in range(4)] == [0.5, 1.5, 2.5, 3.5]
     (tmp_path / "own.edges").write_text("west north\nnorth south\nsouth center\n")
     with pytest.raises(ConfigError, match="only the graph has 'center', and only the data have 'east'"):
         plan(load(settings))

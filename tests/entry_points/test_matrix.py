@@ -193,6 +193,7 @@ def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
         "test_set",
         "truthful_scales",
         "curve_rows",
+        "rank_order",
         "strict_scales",
         "tune_folds",
         "personalise",

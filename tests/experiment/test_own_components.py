@@ -8,6 +8,7 @@ import pytest
 
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
+from dmtl.experiment.stages.network import network_of
 from dmtl.study._references import set_open_bounds
 
 CODE = """
@@ -114,7 +115,7 @@ def test_plan_warns_exactly_where_the_batch_size_changes_nothing(method):
 def test_own_screen_gets_the_budget(screen, byzantine, in_run, in_study):
     raw = {**RUN, "screen": f"mine.py:{screen}", "byzantine": byzantine, "attack": "gaussian"}
     assert plan(load(raw)).screen.b == in_run
-    assert plan(load(set_open_bounds(raw, 10))).screen.b == in_study
+    assert plan(load(set_open_bounds(raw, network_of(load(raw), 10)))).screen.b == in_study
 
 
 @pytest.mark.parametrize(

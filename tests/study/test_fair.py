@@ -16,6 +16,7 @@ import pytest
 from dmtl.cli.main import cli
 from dmtl.experiment.config import load
 from dmtl.experiment.specs import describe_screen, make_screen
+from dmtl.experiment.stages.network import network_of
 from dmtl.study._references import make_reference, set_open_bounds
 from dmtl.study._results import Result
 from dmtl.study.grid import parse_over
@@ -119,7 +120,7 @@ def test_the_advice_on_a_network_names_the_baseline_that_a_study_uses(capsys):
 )
 def test_an_open_bound_is_the_number_of_byzantine_neighbours(screen, byzantine, bounds):
     raw = {"topology": "complete", "screen": screen, "byzantine": byzantine, "attack": "alie"}
-    chain = describe_screen(make_screen(load(set_open_bounds(raw, 10)).screen))
+    chain = describe_screen(make_screen(load(set_open_bounds(raw, network_of(load(raw), 10))).screen))
     assert [spec.get("b", spec.get("f")) for spec in chain] == bounds
 
 

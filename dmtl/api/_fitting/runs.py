@@ -181,6 +181,7 @@ class Fitter:
             test=1 / self._request.folds,  # only says that there are test rows: the pool fixes which
             ranks=whole.topology.size,
             byzantine=whole.config.byzantine,
+            rank_order="tasks",  # The rows are in the order of the ranks already.
             checkpoint_every=0,
             trace=False,
             timeline=False,

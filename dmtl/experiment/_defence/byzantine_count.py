@@ -1,13 +1,15 @@
-"""How many ranks are Byzantine and where they sit, written as ``2``, ``20%`` or ``20%@hubs``."""
+"""How many ranks are Byzantine and where they sit, written as ``2``, ``20%``, ``20%@hubs`` or ``Birr,Dublin``."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import NamedTuple
 
+from dmtl._inputs.text import list_names, tidy
 from dmtl.core.errors import ConfigError
 
-__all__ = ["ByzantineCount", "parse_count"]
+__all__ = ["ByzantineCount", "find_ranks", "is_name", "parse_count"]
 
 _FORM = re.compile(r"\s*(?:(?P<number>\d{1,18})|(?P<percent>\d*\.?\d+)\s*%|(?P<share>0?\.\d+))\s*(?:@(?P<place>.*))?")
 _PLACEMENTS = ("random", "hubs", "cut")
@@ -25,6 +27,33 @@ class ByzantineCount(NamedTuple):
         return max(int(round(self.share * ranks, 9) + 0.5), 1) if self.share else self.number
 
 
+def is_name(member: int | str) -> bool:
+    """Return whether a member of a Byzantine group is the name of a task, and not a number."""
+    return isinstance(member, str) and not re.fullmatch(r"\s*[-+]?\d{1,18}\s*", member)
+
+
+def find_ranks(members: Sequence[int | str], labels: Sequence[str]) -> list[int]:
+    """Return the ranks of a Byzantine group, given the names of all tasks. Raises ConfigError for an unknown name.
+
+    A number is a rank. It may be the name of a task only if no task is named like a rank, so that it has one meaning.
+    """
+    by_name = {tidy(label): rank for rank, label in enumerate(labels)}
+    by_number = {int(label): rank for label, rank in by_name.items() if not is_name(label)}
+    if any(0 <= number < len(labels) for number in by_number):
+        by_number = {}
+    for name in (member for member in members if isinstance(member, str)):
+        if not labels:
+            raise ConfigError(
+                f"--byzantine is {name!r}, and the ranks of this run have no names. Give a number of ranks, 2, a "
+                "share, 20%, or a list, 3,7 (one rank: 3,)."
+            )
+        if tidy(name) not in by_name:
+            raise ConfigError(
+                f"--byzantine names {name!r}, which is no task here. Give ranks, or some of {list_names(labels)}."
+            )
+    return [by_name[tidy(member)] if isinstance(member, str) else by_number.get(member, member) for member in members]
+
+
 def parse_count(given: int | str) -> ByzantineCount:
     """Read the ``count`` of a group of Byzantine ranks. Raises ConfigError for a mistake."""
     if isinstance(given, int):
@@ -33,7 +62,7 @@ def parse_count(given: int | str) -> ByzantineCount:
     if not match or float(match["percent"] or 0) > 100:
         raise ConfigError(
             f"--byzantine is {given!r}. Give a number of ranks, 2, a share of at most 100%, 20%, or a list, 3,7 "
-            f"(one rank: 3,)."
+            f"(one rank: 3,), which may have the names of tasks."
         )
     placement = "random" if match["place"] is None else match["place"].strip()
     if placement not in _PLACEMENTS:

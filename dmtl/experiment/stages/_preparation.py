@@ -23,13 +23,14 @@ from dmtl.experiment._defence.auto_screen import (
 )
 from dmtl.experiment._images import with_image_shape
 from dmtl.experiment._inferences import check_honest_rank
+from dmtl.experiment._rank_order import choose_rank_order
 from dmtl.experiment._situation import Situation
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.specs import Spec, describe, explicit, make, optional
 from dmtl.experiment.stages._own_rows import keep_own_rows
 from dmtl.experiment.stages._seating import check_unnamed
 from dmtl.experiment.stages.data import NATURAL, Rows, given_rows, read_rows
-from dmtl.experiment.stages.network import Network, broadcast_links, fixed_size, graph_of, network_on
+from dmtl.experiment.stages.network import Network, Sites, broadcast_links, fixed_size, graph_of, network_on
 from dmtl.formats.table import FIRST_FORMAT_WITH_SHARED_ROWS
 from dmtl.network.generators.common import GraphGenerator, renumber
 from dmtl.network.weights import Graph
@@ -76,8 +77,9 @@ def prepare(
 ) -> tuple[Settings, Situation]:
     """Read the rows, build the network, and write the components of both into the settings."""
     config = settings.config
+    rank_order, reason = choose_rank_order(config)
     data, network = _read_and_connect(
-        config, method, ranks, collective, tasks, _Graphs(settings, collective, choose_topology)
+        config, method, ranks, collective, tasks, _Graphs(settings, collective, choose_topology), rank_order
     )
     features = optional("features", config.features)
     has_dictionary = isinstance(features, AutoFeatures)
@@ -86,6 +88,10 @@ def prepare(
     shift = optional("shift", config.shift)
     specs = {"features": explicit("features", features), "shift": explicit("shift", shift), **data.settings}
     settings = settings._replace(config=network.config).spell_out(**specs)
+    if config.rank_order == "auto" and data.has_moved_tasks:
+        settings = settings.decide("rank_order", rank_order, reason, Notice.LOG)
+    elif config.rank_order == "auto" and data.nodes:
+        settings = settings.decide("rank_order", "tasks", "ranks follow the tasks, and not the nodes of the graph.")
     settings = settings.spell_out(shared_rows=None) if tasks else _decide_shared_rows(settings, data)
     settings, data = _decide_count_limit(settings, method, data)
     has_natural_tasks = settings.config.partition == NATURAL and data.pool.task_count > 1
@@ -111,19 +117,26 @@ def prepare(
 
 
 def _read_and_connect(
-    config: Config, method: Method, ranks: int, collective: Collective | None, tasks: Sequence[Task], graphs: _Graphs
+    config: Config,
+    method: Method,
+    ranks: int,
+    collective: Collective | None,
+    tasks: Sequence[Task],
+    graphs: _Graphs,
+    rank_order: str,
 ) -> tuple[Rows, Network]:
     if tasks:
         check_unnamed(graphs.given_generator)
         data = given_rows(config, tasks)
     else:
         ranks = ranks or fixed_size(graphs.given_generator, config.seed)
-        data = read_rows(config, method, ranks, graphs.generate, graphs.given_generator, collective)
+        data = read_rows(config, method, ranks, graphs.generate, graphs.given_generator, collective, rank_order)
     size = len(data.rows)
     generator, graph_config = graphs.choose_generator(size)
     # The graph of given tasks may be disconnected; its components then learn separately.
     graph = generator.graph(size, config.seed) if tasks else graphs.generate(size)
-    network = network_on(renumber(graph, data.nodes) if data.nodes else graph, generator, graph_config)
+    sites = Sites(data.pool.labels, data.pool.positions) if data.settings["partition"] == NATURAL else Sites()
+    network = network_on(renumber(graph, data.nodes) if data.nodes else graph, generator, graph_config, sites)
     check_honest_rank(network.config)
     return with_image_shape(data, config), network
 

@@ -6,6 +6,7 @@ Each task sits on the node of its name, also if the names are numbers. Both may 
 nodes by several attributes, and a task of a Stata file has a code beside its label. The two namings that have most
 names in common are compared. Nodes 0 to n - 1 or 1 to n that are not the names of the tasks only count them, and so
 take the tasks in their order. Any other disagreement is refused, since a guess would give tasks other neighbours.
+``_rank_order`` decides whether the nodes then move to the tasks, or the tasks to the nodes.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from dataclasses import dataclass
 from itertools import product
 from typing import TYPE_CHECKING, NamedTuple
 
-from dmtl._inputs.text import list_some, tidy
+from dmtl._inputs.text import list_some, name_order, tidy
 from dmtl.core.errors import ConfigError
 from dmtl.data.partition import check_count
 from dmtl.data.pool import Pool
@@ -42,6 +43,11 @@ class Seats(NamedTuple):
     """The index of the task on each node."""
     notes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+
+    @property
+    def nodes(self) -> list[int]:
+        """The node of each task; empty if tasks and nodes have the same order."""
+        return [] if self.order == sorted(self.order) else sorted(self.order, key=self.order.__getitem__)
 
 
 class _Names(NamedTuple):
@@ -84,6 +90,14 @@ class Seating:
         if isinstance(graph, Links):
             return Seats([*range(len(labels))])
         return self._match(labels, codes, graph)
+
+    def predict_nodes(self, ranks: int) -> list[int]:
+        """Return the node of each task before the tasks are read, assuming that they are in natural order."""
+        graph = self.make_graph(ranks)
+        if isinstance(graph, Links) or not self._is_strict:
+            return []
+        names = list_node_names(graph)
+        return sorted(range(ranks), key=lambda node: name_order(names[node]))
 
     @property
     def _is_strict(self) -> bool:

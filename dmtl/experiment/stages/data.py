@@ -28,8 +28,8 @@ from dmtl.experiment.placement import placed
 from dmtl.experiment.specs import Spec, describe, explicit, make, optional
 from dmtl.experiment.stages._seating import Seating, Seats, check_unnamed, list_codes
 from dmtl.formats.table import FIRST_FORMAT_WITH_TASK_DIGESTS
-from dmtl.network.generators.common import GraphGenerator
-from dmtl.network.weights import Graph, links_of
+from dmtl.network.generators.common import GraphGenerator, renumber
+from dmtl.network.weights import Graph, Links, links_of
 from dmtl.tasks._row_values import check_support
 
 __all__ = [
@@ -68,10 +68,12 @@ class Rows(NamedTuple):
     own: OwnRanks | None = None
     local_rows_only: bool = False
     nodes: Sequence[int] = ()
-    """The node of each rank, where ranks have come with their own rows in another order than that of the nodes."""
+    """The node of each rank, if the tasks keep another order than that of the nodes."""
     notes: Sequence[str] = ()
     has_stored_type: bool = False
     """Whether the features may still have the type of their file. ``keep_own_rows`` converts them."""
+    has_moved_tasks: bool = False
+    """Whether the tasks have left their order for that of the nodes."""
 
 
 class GivenTasks(TaskSettings):
@@ -106,6 +108,7 @@ def read_rows(
     graph: Callable[[int], Graph],
     generator: GraphGenerator,
     collective: Collective | None,
+    rank_order: str,
 ) -> Rows:
     """Read the rows of this process, assign them to ranks, and choose the loss.
 
@@ -118,14 +121,25 @@ def read_rows(
     seating = Seating(generator, graph, config.seed, data.own or source.own)
     seats = Seats([])
     nodes: list[int] = []
+    positions: list[int] = []
 
     def arrange(names: tuple[str, ...]) -> list[str]:
         labels = [names[number] for number in chosen(config.tasks, names, len(names))] if config.tasks else [*names]
         labels = [label for label in labels if not (collective and label in collective.empty_tasks)]
-        return [labels[number] for number in seating.seat(labels, ranks, None).order]
+        order = seating.seat(labels, ranks, None).order
+        if rank_order == "tasks":
+            return labels
+        positions[:] = order
+        return [labels[number] for number in order]
+
+    def list_links() -> Links:
+        # A wrong prediction only puts more neighbours into different processes.
+        is_predictable = rank_order == "tasks" and not (seats.order or config.tasks)
+        order = seating.predict_nodes(ranks) if is_predictable else nodes
+        return links_of(renumber(graph(ranks), order) if order else graph(ranks))
 
     def assign_ranks(collective: Collective, rows: Sequence[int]) -> OwnRanks:
-        return OwnRanks(collective, placed(config, rows, lambda: links_of(graph(ranks)), collective))
+        return OwnRanks(collective, placed(config, rows, list_links, collective))
 
     is_generated = _generates_separately(data, config, ranks)
     if collective and is_generated:
@@ -143,8 +157,7 @@ def read_rows(
         else:
             pool = source.load_ranks(own, arrange)
             seats = seating.seat(pool.labels, len(pool.labels), list_codes(pool)) if pool.labels else seats
-            if seats.order != sorted(seats.order):  # The rows cannot move to other ranks, so the nodes do.
-                nodes = np.argsort(seats.order).tolist()
+            nodes = seats.nodes  # The rows have been read, and cannot move to other ranks.
         partition = make("partition", NATURAL)
         by_task = np.argsort(pool.task, kind="stable")
         starts = np.searchsorted(pool.task[by_task], np.arange(ranks + 1)).tolist()
@@ -161,10 +174,17 @@ def read_rows(
             whole = source.load_together(collective, ranks or _DEFAULT_RANKS, config.seed)
         else:
             whole = (narrow_source or source).load(ranks or _DEFAULT_RANKS, config.seed)
-        pool, partition, rows, seats = _divide(whole, data, config, ranks, seating)
+        pool, partition, rows, seats = _divide(whole, data, config, ranks, seating, rank_order != "tasks")
+        if rank_order == "tasks":
+            nodes = seats.nodes
+        else:
+            positions = seats.order
         ranks = len(rows)
         longest = max(map(len, rows))
         own = own or (assign_ranks(collective, [*map(len, rows)]) if collective else None)
+    has_moved_tasks = positions != sorted(positions)
+    if has_moved_tasks and rank_order == "nodes":
+        pool = replace(pool, positions=tuple(positions))
     if not seats.order:
         check_unnamed(generator)
     pool = earlier.match_images(earlier.order_features(pool)) if earlier else pool
@@ -181,7 +201,18 @@ def read_rows(
         warnings += untested if config.test_set == "own" else []
         warnings += _warn_of_unlearnt_classes(pool, rows, local)
     return Rows(
-        {**settings}, pool, rows, task, longest, warnings, own, local_rows_only, nodes, seats.notes, has_stored_type
+        {**settings},
+        pool,
+        rows,
+        task,
+        longest,
+        warnings,
+        own,
+        local_rows_only,
+        nodes,
+        seats.notes,
+        has_stored_type,
+        has_moved_tasks,
     )
 
 
@@ -223,9 +254,9 @@ def _keep_stored_type(source: Data, data: Data, config: Config) -> Data | None:
 
 
 def _divide(
-    pool: Pool, data: Data, config: Config, ranks: int, seating: Seating
+    pool: Pool, data: Data, config: Config, ranks: int, seating: Seating, moves_tasks: bool
 ) -> tuple[Pool, Partition, list[NDArray[np.int64]], Seats]:
-    """Return the chosen tasks in the order of the nodes, the partition, the rows of each rank, and the seats."""
+    """Return the chosen tasks in the order of the ranks, the partition, the rows of each rank, and the seats."""
     pool = choose_tasks(pool, config.tasks) if config.tasks else pool
     if pool.undivided and not config.partition:
         raise ConfigError(pool.undivided)
@@ -238,7 +269,7 @@ def _divide(
         ranks = ranks or pool.task_count
         if pool.labels and not getattr(data, "by_type", False):
             seats = seating.seat(pool.labels, ranks, list_codes(pool))
-            pool = reordered(pool, seats.order)
+            pool = reordered(pool, seats.order) if moves_tasks else pool
         check_count(pool.task_count, ranks)
     partition = make("partition", spec)
     return pool, partition, partition.assign(pool, ranks or _DEFAULT_RANKS, config.seed), seats

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -13,7 +13,7 @@ from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Attack, Compressor
 from dmtl.data.collective import Collective
 from dmtl.data.pool import Poison
-from dmtl.experiment._defence.byzantine_count import parse_count
+from dmtl.experiment._defence.byzantine_count import find_ranks, parse_count
 from dmtl.experiment.checks import has_plain_links
 from dmtl.experiment.config import ByzantineGroup, Config, true_format
 from dmtl.experiment.specs import Explained, Spec, describe, explicit, make, optional, weighted
@@ -28,7 +28,7 @@ from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology, as_networkx
 from dmtl.network.weights import Graph, Links, as_text, linked, links_of, suited
 
-__all__ = ["Byzantine", "Network", "broadcast_links", "fixed_size", "graph_of", "network_of", "network_on"]
+__all__ = ["Byzantine", "Network", "Sites", "broadcast_links", "fixed_size", "graph_of", "network_of", "network_on"]
 
 HEAVY = 1e4
 """An edge weight above this is unlikely to be meant as the strength of a coupling."""
@@ -39,6 +39,13 @@ class Byzantine(NamedTuple):
 
     attack: Attack | None
     poison: Poison | None
+
+
+class Sites(NamedTuple):
+    """What the placement of Byzantine ranks needs to know of the tasks; see ``Pool`` for the fields."""
+
+    labels: Sequence[str] = ()
+    positions: Sequence[int] = ()
 
 
 class Network(NamedTuple):
@@ -62,10 +69,10 @@ class Network(NamedTuple):
 def network_of(config: Config, ranks: int) -> Network:
     """Build the network for a given number of ranks, for a caller that has no data yet."""
     generator = make("topology", config.topology)
-    return network_on(graph_of(generator, ranks, config), generator, config)
+    return network_on(graph_of(generator, ranks, config), generator, config, Sites())
 
 
-def network_on(graph: Graph, generator: GraphGenerator, config: Config) -> Network:
+def network_on(graph: Graph, generator: GraphGenerator, config: Config, sites: Sites) -> Network:
     """Build the network on a ``graph`` that ``generator`` has produced."""
     weights = suited(config.weights, graph)
     topology = weighted(graph, weights)
@@ -73,11 +80,11 @@ def network_on(graph: Graph, generator: GraphGenerator, config: Config) -> Netwo
     compressor = optional("compressor", config.compressor)
     groups: list[ByzantineGroup] = []
     byzantine: dict[int, Byzantine] = {}
-    for group in _place_byzantine(config.byzantine, topology.mixing.links, config.seed):
+    for group in _place_byzantine(config.byzantine, topology.mixing.links, config.seed, sites):
         attack = optional("attack", group.attack)
         poison = optional("poison", group.poison)
         groups.append(replace(group, attack=explicit("attack", attack), poison=explicit("poison", poison)))
-        byzantine |= dict.fromkeys(group.ranks, Byzantine(attack, poison))
+        byzantine |= dict.fromkeys(map(int, group.ranks), Byzantine(attack, poison))
     config = replace(
         config,
         ranks=topology.size,
@@ -191,18 +198,23 @@ def _parse_conditions(config: Config) -> Conditions:
     )
 
 
-def _place_byzantine(groups: list[ByzantineGroup], links: Links, seed: int) -> list[ByzantineGroup]:
+def _place_byzantine(groups: list[ByzantineGroup], links: Links, seed: int, sites: Sites) -> list[ByzantineGroup]:
     """Give each group of Byzantine ranks its members: those that it names, and ``count`` more. The seed breaks ties."""
     ranks = links.size
     taken: set[int] = set()
-    for group in groups:
-        for rank in group.ranks:
+    named = [find_ranks(group.ranks, sites.labels) for group in groups]
+    for group, members in zip(groups, named, strict=True):
+        for given, rank in zip(group.ranks, members, strict=True):
+            if isinstance(given, str) and rank in taken:
+                raise ConfigError(f"byzantine names the task {given!r} twice. Name it once.")
             if not 0 <= rank < ranks or rank in taken:
                 raise ConfigError(f"byzantine rank {rank}: it must be one of 0 .. {ranks - 1}, named once.")
             taken.add(rank)
     placed = []
     order = [int(rank) for rank in stream(seed, Purpose.PLACEMENT).permutation(ranks)]
-    for group in groups:
+    if sites.positions:
+        order = np.argsort(sites.positions)[order].tolist()
+    for group, members in zip(groups, named, strict=True):
         free = [rank for rank in order if rank not in taken]
         wanted = parse_count(group.count)
         count = wanted.resolve(ranks)
@@ -213,5 +225,5 @@ def _place_byzantine(groups: list[ByzantineGroup], links: Links, seed: int) -> l
             free.sort(key=lambda rank: -receivers[rank])
         drawn = find_worst_cut(links, count, free) if wanted.placement == "cut" else free[:count]
         taken.update(drawn)
-        placed.append(replace(group, count=0, ranks=tuple(sorted({*group.ranks, *drawn}))))
+        placed.append(replace(group, count=0, ranks=tuple(sorted({*members, *drawn}))))
     return placed

@@ -16,7 +16,7 @@ __all__ = ["name_by_settings"]
 _GENERATED = re.compile(r"(run|fit)-[0-9a-f]{8}\b")
 _MAIN = ("data", "algorithm", "screen", "attack", "topology", "compressor")
 """The settings that are named wherever they differ. Others often follow from these, and are named only if needed."""
-_IGNORED = ("name", "out", "overwrite", "format", "byzantine", "eval_every", "curve_rows")
+_IGNORED = ("name", "out", "overwrite", "format", "byzantine", "eval_every", "curve_rows", "rank_order")
 
 
 def name_by_settings(runs: Sequence[Run], names: Sequence[str]) -> list[str]:

@@ -12,7 +12,7 @@ from dmtl.results._sampled_rows import describe_samples
 from dmtl.results.report._canvas import ALONE_LINE, add_legend, choose_scale, new_figure, png, style_axes
 from dmtl.results.report.formatting import name_metric
 from dmtl.results.report.lettering import literal
-from dmtl.results.report.summary import Outcome, RunReport, mean
+from dmtl.results.report.summary import Outcome, RunReport, align_tasks, mean
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -55,7 +55,7 @@ def errors(summaries: Sequence[RunReport]) -> Figure:
     figure = new_figure(8 if many else min(16.0, max(6.5, 2 + 0.2 * ranks * len(summaries))), 4.2)
     axes = figure.add_subplot()
     style_axes(axes)
-    (_draw_distribution if many else _draw_bars)(axes, summaries)
+    (_draw_distribution if many else _draw_bars)(axes, align_tasks(summaries))
     add_legend(figure)
     return figure
 

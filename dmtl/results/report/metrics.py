@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 
 from dmtl._inputs.text import visible
 from dmtl.algorithms.regularised._screened.method import Screenable
+from dmtl.experiment._rank_order import has_former_order
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.registry import BUILTIN, find
 from dmtl.experiment.termination import describe_change, find_trend, measure_change
@@ -27,7 +28,7 @@ from dmtl.results.report.formatting import join_names
 from dmtl.results.report.message_status import count_status
 from dmtl.results.report.reader import Column, RankRun, Run, spec_text
 from dmtl.results.report.stream import online
-from dmtl.results.report.summary import Classes, Outcome, RunReport, Series, difference, mean
+from dmtl.results.report.summary import Classes, Outcome, RunReport, Series, difference, identify_tasks, mean
 
 __all__ = ["METRICS", "compare", "compute_series", "describe_rise", "measure_unconverged", "metric", "summarise"]
 
@@ -40,6 +41,7 @@ TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "test_set", "see
 """settings that two runs must share, or their errors are not of the same tasks and test rows"""
 TRAINING_SETTINGS = ("held_out", "standardise")
 """settings that change what a rank learns from, and not what it is tested on"""
+_ORDER = "the order of their tasks"
 _READING_RULES = ("by_codes", "guessed", "labelled", "min_count", "min_groups", "named_task", "revised")
 
 
@@ -53,7 +55,7 @@ def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunRep
     others: dict[str, list[str]] = {}  # These runs are tested on other rows than their baselines.
     for number, run in enumerate(runs):
         chosen = min((_distance(runs[other], run), other) for other in baselines)[1] if baselines else 0
-        if differ := _find_differences(runs[chosen], run, TEST_SETTINGS):
+        if differ := _find_test_differences(runs[chosen], run):
             others[names[number]] = differ
         reference = runs[chosen] if baselines and number not in baselines else None
         summary = summarise(run, reference)
@@ -86,7 +88,9 @@ def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunRep
             f"in the last third. Give more --rounds, or leave it out."
         )
     if others:
-        settings = ", ".join(key for key in TEST_SETTINGS if any(key in differ for differ in others.values()))
+        settings = ", ".join(
+            key for key in (*TEST_SETTINGS, _ORDER) if any(key in differ for differ in others.values())
+        )
         compared = join_names([*others, names[baselines[0] if baselines else 0]])
         warnings.append(
             f"{compared} differ in {settings}: they are not tested on the same rows, so comparing their errors says "
@@ -228,6 +232,22 @@ def _find_differences(one: Run, other: Run, keys: Sequence[str]) -> list[str]:
     return [key for key in keys if _setting(one, key) != _setting(other, key)] if both else []
 
 
+def _find_test_differences(one: Run, other: Run) -> list[str]:
+    """Return why two runs are not tested on the same rows."""
+    if "nodes" in (one.config.get("rank_order"), other.config.get("rank_order")):  # Such a run does not draw by rank.
+        is_reordered = has_former_order(one.config) or has_former_order(other.config)
+    else:
+        is_reordered = any(rank != match for rank, match in _match_ranks(one, other).items())
+    return _find_differences(one, other, TEST_SETTINGS) or [_ORDER] * is_reordered
+
+
+def _match_ranks(one: Run, other: Run) -> dict[int, int]:
+    """Map the ranks of one run to those of the same tasks in the other."""
+    keys, other_keys = (identify_tasks({rank.rank: rank.label for rank in run.ranks}) for run in (one, other))
+    other_ranks = {key: rank for rank, key in other_keys.items()}
+    return {rank: other_ranks[key] for rank, key in keys.items() if key in other_ranks}
+
+
 def get_test_setting(config: Mapping[str, Any], key: str) -> Any:
     """Return a stored setting. Runs from before the choice of a test set were scored on each rank's own."""
     return config.get(key, "own" if key == "test_set" else None)
@@ -243,7 +263,7 @@ def _setting(run: Run, key: str) -> Any:
 
 def _distance(baseline: Run, run: Run) -> tuple[bool, ...]:
     """Return a key that is least for the baseline that fits a run best: same test rows and features, then strongest."""
-    if _find_differences(baseline, run, TEST_SETTINGS):
+    if _find_test_differences(baseline, run):
         return (True,)
     features, training = (bool(_find_differences(baseline, run, keys)) for keys in (("features",), TRAINING_SETTINGS))
     return False, features, bool(better_baseline(baseline.config, run.config)), training
@@ -273,8 +293,10 @@ def _outcomes(run: Run, baseline: Run | None) -> tuple[Outcome, ...]:
     before = {rank.rank: rank.alone.get(name) for rank in run.honest}
     log_losses_before = {rank.rank: rank.alone.get("test_loss") for rank in run.honest}
     if baseline:
-        before = {rank.rank: rank.last(name) for rank in baseline.honest}
-        log_losses_before = {rank.rank: _log_loss(baseline, rank) for rank in baseline.honest}
+        matches = _match_ranks(baseline, run)
+        alone = {matches[rank.rank]: rank for rank in baseline.honest if rank.rank in matches}
+        before = {number: rank.last(name) for number, rank in alone.items()}
+        log_losses_before = {number: _log_loss(baseline, rank) for number, rank in alone.items()}
 
     def outcome(rank: RankRun) -> Outcome:
         byzantine = rank.rank in run.byzantine

@@ -31,7 +31,7 @@ from dmtl.results.report.formatting import (
 from dmtl.results.report.grid import Grid
 from dmtl.results.report.message_status import status_shares
 from dmtl.results.report.reader import Run, describe_tuning
-from dmtl.results.report.summary import Outcome, RunReport, difference, judge_gain
+from dmtl.results.report.summary import Outcome, RunReport, align_tasks, difference, judge_gain
 from dmtl.results.report.trust_history import trust_history, trust_varies
 
 __all__ = ["Picture", "errors_by_task", "write_page"]
@@ -97,8 +97,8 @@ def write_page(
 
 
 def errors_by_task(summaries: Sequence[RunReport]) -> list[tuple[str, list[Outcome | None]]]:
-    """Return a row per rank: its label, and its result in each run, None if the run has no such rank."""
-    by_rank = [{outcome.rank: outcome for outcome in summary.outcomes} for summary in summaries]
+    """Return a row per task: its label, and its result in each run, None if the run has no such task."""
+    by_rank = [{outcome.rank: outcome for outcome in summary.outcomes} for summary in align_tasks(summaries)]
     rows = []
     for rank in sorted(set().union(*by_rank)):
         row = [outcomes.get(rank) for outcomes in by_rank]

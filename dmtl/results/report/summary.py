@@ -7,7 +7,8 @@ the JSON.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
@@ -22,7 +23,9 @@ __all__ = [
     "Series",
     "Spread",
     "StatusCounts",
+    "align_tasks",
     "difference",
+    "identify_tasks",
     "judge_gain",
     "mean",
 ]
@@ -234,6 +237,25 @@ class RunReport:
         """Return it as JSON can hold it."""
         plain: dict[str, Any] = json_value(asdict(self))
         return plain
+
+
+def identify_tasks(labels: Mapping[int, str]) -> dict[int, str]:
+    """Return the key by which each rank is found in other runs: its task's name, with the rank if that is shared."""
+    uses = Counter(labels.values())
+    return {
+        rank: label.removeprefix("rank ") if uses[label] == 1 else f"{label} ({rank})" for rank, label in labels.items()
+    }
+
+
+def align_tasks(summaries: Sequence[RunReport]) -> list[RunReport]:
+    """Return the results with their outcomes renumbered, so that a task has the same number in all runs."""
+    keys = [identify_tasks({one.rank: one.label for one in summary.outcomes}) for summary in summaries]
+    first_ranks = {key: rank for own_keys in reversed(keys) for rank, key in own_keys.items()}
+    numbers = {key: number for number, key in enumerate(sorted(first_ranks, key=first_ranks.__getitem__))}
+    return [
+        replace(summary, outcomes=tuple(replace(one, rank=numbers[own_keys[one.rank]]) for one in summary.outcomes))
+        for summary, own_keys in zip(summaries, keys, strict=True)
+    ]
 
 
 def mean(values: Iterable[float | None]) -> float | None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["LinkHistory", "histories", "trust_history", "trust_varies"]
+__all__ = ["LinkHistory", "histories", "name_tick", "trust_history", "trust_varies"]
 
 MOST_NAMES = 40
 """links up to which each one has a name"""
@@ -94,13 +95,22 @@ def trust_history(run: Run, title: str) -> Figure | None:
     figure.suptitle(literal(title), fontsize=11)
     panels = np.atleast_1d(figure.subplots(len(parts), 1, sharex=True, height_ratios=heights))
     for axes, (name, kind) in zip(panels, parts, strict=True):
-        _draw_panel(axes, rounds, kind, name)
+        _draw_panel(axes, rounds, kind, name, partial(name_tick, run))
     panels[-1].set_xlabel("round")
     figure.colorbar(ScalarMappable(Normalize(0, 1), trust_colours()), ax=list(panels), label=TRUST)
     return figure
 
 
-def _draw_panel(axes: Axes, rounds: Sequence[int], kind: LinkHistory, name: str) -> None:
+def name_tick(run: Run, number: int) -> str:
+    """Return the name of a rank's task for an axis, or its number if that name is long, shared or unknown."""
+    labels = {rank.rank: rank.label.removeprefix("rank ") for rank in run.ranks}
+    label = labels.get(number, "")
+    return literal(label, number) if 0 < len(label) <= 20 and [*labels.values()].count(label) == 1 else str(number)
+
+
+def _draw_panel(
+    axes: Axes, rounds: Sequence[int], kind: LinkHistory, name: str, name_rank: Callable[[int], str] = str
+) -> None:
     """Draw the links of one kind of neighbours, the first on top."""
     count = len(kind.links)
     shown = kind.trust
@@ -112,7 +122,7 @@ def _draw_panel(axes: Axes, rounds: Sequence[int], kind: LinkHistory, name: str)
     axes.tick_params(length=0)
     axes.spines[:].set_visible(False)
     if count <= MOST_NAMES:
-        names = [f"{source} \u2192 {target}" for source, target in kind.links]
+        names = [f"{name_rank(source)} \u2192 {name_rank(target)}" for source, target in kind.links]
         axes.set_yticks(np.arange(count) + 0.5, names, fontsize=7)
         axes.set_title(f"{name} senders", fontsize=9, loc="left")
         return

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from dmtl.results.report.figures import RED, literal, new_figure
 from dmtl.results.report.reader import Run
-from dmtl.results.report.trust_history import histories
+from dmtl.results.report.trust_history import histories, name_tick
 from dmtl.results.report.trust_map import trust_colours
 
 if TYPE_CHECKING:
@@ -116,8 +116,10 @@ def _draw_panel(axes: Axes, matrix: NDArray[np.float64], borders: Sequence[int],
 
 
 def _draw_names(axes: Axes, run: Run, order: Sequence[int], receivers: Sequence[int]) -> None:
-    many = len(order) > MOST_NAMES
-    axes.set_xticks([] if many else np.arange(len(order)) + 0.5, [] if many else [str(rank) for rank in order])
-    axes.set_yticks([] if many else np.arange(len(receivers)) + 0.5, [] if many else [str(rank) for rank in receivers])
+    names = {rank: name_tick(run, rank) for rank in order} if len(order) <= MOST_NAMES else {}
+    rows = [names[rank] for rank in receivers if names]
+    rotation = 90 if any(len(name) > 2 for name in names.values()) else 0
+    axes.set_xticks(np.arange(len(names)) + 0.5, [*names.values()], rotation=rotation)
+    axes.set_yticks(np.arange(len(rows)) + 0.5, rows)
     for rank, text in zip(order, axes.get_xticklabels(), strict=False):
         text.set_color(RED if rank in run.byzantine else "black")

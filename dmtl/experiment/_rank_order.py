@@ -1,0 +1,71 @@
+"""Decide whether ranks follow the tasks or the nodes, if a graph names the tasks in another order than the data.
+
+Ranks follow the tasks, so that a change of topology changes only the links. A command that numbers ranks, however, must
+keep its meaning, and counts the nodes of its graph. Its ranks follow the nodes, and each task draws its test rows and
+its chance to be Byzantine by its position in the data.
+
+The planner stores this decision, because a stored configuration numbers even those Byzantine ranks that were drawn.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from dmtl.experiment._defence.byzantine_count import is_name
+from dmtl.experiment.config import Config, read_file
+from dmtl.experiment.specs import Spec, describe, make
+from dmtl.experiment.user_code import is_place
+
+__all__ = ["choose_rank_order", "has_former_order", "may_name_nodes"]
+
+
+def choose_rank_order(config: Config) -> tuple[str, str]:
+    """Return the value that replaces ``rank_order="auto"``, and the reason if it is not ``"tasks"``."""
+    if config.rank_order != "auto":
+        return config.rank_order, ""
+    if not may_name_nodes(config.topology) or "{rank}" in str(config.data):
+        return "tasks", ""
+    earlier = Path(config.start_from, "config.toml")
+    if config.start_from and earlier.is_file() and has_former_order(read_file(str(earlier))):
+        return "former", "ranks follow the nodes of the graph, as they did in the run that this one starts from."
+    if setting := _find_numbering(config):
+        return "nodes", (
+            f"the numbers in the setting {setting!r} count the nodes of the graph, whose order is not that of the "
+            "tasks. To count the tasks, set rank_order=tasks."
+        )
+    return "tasks", ""
+
+
+def may_name_nodes(topology: Spec) -> bool:
+    """Return whether a topology is the user's own or a file, so that its nodes can have the names of tasks."""
+    return topology.get("name") in ("file", "graph") or is_place(topology.get("name", ""))
+
+
+def has_former_order(stored: Mapping[str, Any]) -> bool:
+    """Return whether the test rows of a stored run may depend on the order of its graph's nodes."""
+    return stored.get("rank_order", "former") == "former" and may_name_nodes(stored.get("topology") or {})
+
+
+def _find_numbering(config: Config) -> str:
+    """Return a setting that refers to ranks by number, or an empty string if none does."""
+    faults = [(kind, getattr(group, kind)) for group in config.byzantine for kind in ("attack", "poison")]
+    components = [*faults, ("algorithm", config.algorithm), ("shift", config.shift)]
+    uses = [
+        ("byzantine", not all(is_name(rank) for group in config.byzantine for rank in group.ranks)),
+        *((key, bool(getattr(config, key))) for key in ("slow", "join", "splits")),
+        ("time_varying", may_name_nodes(config.time_varying or {})),
+        ("weights", is_place(config.weights)),
+        *((kind, _numbers_ranks(kind, describe(kind, make(kind, spec)))) for kind, spec in components if spec),
+    ]
+    return next((setting for setting, is_used in uses if is_used), "")
+
+
+def _numbers_ranks(key: str, value: Any) -> bool:
+    """Return whether a built-in component, or one of its settings, refers to ranks by number."""
+    if isinstance(value, dict):
+        return any(_numbers_ranks(*item) for item in value.items())
+    if key in ("angles", "groups", "order"):  # Other methods have a number of groups, or an order of steps.
+        return isinstance(value, str) and any(map(str.isdecimal, value))
+    return key in ("victim", "whose") or (key == "learners" and bool(value))
