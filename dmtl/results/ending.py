@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
+from dmtl.experiment._rank_order import has_former_order
 from dmtl.experiment.termination import NOT_CONVERGED, describe_change, describe_unconverged, find_trend, measure_change
 from dmtl.formats.host_files import last_run, members
 from dmtl.formats.numbers import NewerFormatError
@@ -279,8 +280,15 @@ def _find_baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
         except NewerFormatError:  # A folder beside this one is no reason to fail.
             continue
         same = all(get_test_setting(settings, key) == get_test_setting(config, key) for key in TEST_SETTINGS)
-        if same and learns_alone(settings):
+        if same and learns_alone(settings) and _identify_order(settings) == _identify_order(config):
             yield path.parent
+
+
+def _identify_order(config: Mapping[str, Any]) -> object:
+    """Return a value that is equal for runs on the same data in which each task has the same rank and test rows."""
+    if has_former_order(config) or config.get("rank_order") == "nodes":
+        return has_former_order(config), config.get("topology")
+    return None
 
 
 def _collect_errors(evaluations: Mapping[int, Mapping[str, Any]]) -> _Errors:

@@ -125,7 +125,8 @@ def test_the_ending_and_the_report_name_the_sites():
 @pytest.mark.parametrize("order", ["nodes", "former"])
 def test_a_report_joins_runs_by_name(order):
     run("run --data rows.csv --algorithm local --rounds 5 --out alone")
-    run(f"run {RUN} --topology ring.edges --set rank_order={order} --no-baseline --out ring")
+    ending = run(f"run {RUN} --topology ring.edges --set rank_order={order} --no-baseline --out ring").stderr
+    assert "each alone" not in ending  # That line would leave out attackers by rank.
     summaries, warnings = compare([read_run("alone"), read_run("ring")])
     for site, (alone, ring) in errors_by_task(summaries):
         assert alone.label == ring.label == site
