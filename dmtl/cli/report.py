@@ -163,13 +163,16 @@ def _print_tables(
         show(_classes(summaries))
         output.print()
     for sentence in answer:
-        output.print(fold_to_terminal(sentence, "  "))
+        opening, *findings = sentence.split("\n")
+        output.print(fold_to_terminal(opening, "  "))
+        for finding in findings:
+            output.print(fold_to_terminal(f"  - {finding}", "    "))
     defences = {summary.name: summary.defence for summary in summaries if summary.defence}
     for name, defence in defences.items() if (everything and not grid_only) or len(defences) == 1 else ():
         title = in_lines(f"defence of {name}", most=output.width)
         output.print(f"\n{title}\n{defence.format_table()}", soft_wrap=True)
     if grid_only:
-        explain([COST, held_out_note(summaries), test_sets])
+        explain([COST, grid_only.explain_brackets(), held_out_note(summaries), test_sets])
         output.print(f"{len(summaries)} runs: --json and the page of --html list them one by one.")
         return
     if not everything:
@@ -190,6 +193,7 @@ def _print_tables(
             held_out_note(summaries),
             STATUS if shares else "",
             COST if table else "",
+            table.explain_brackets() if table else "",
         ]
     )
 
@@ -322,15 +326,15 @@ def _message_status(rows: Sequence[StatusShares]) -> list[Column]:
 def _grid(table: Grid) -> list[Column]:
     """Return the table of screens and attacks."""
     names = list(table.rows)
-    errors = list(table.errors)
+    errors = [[table.format_cell(row, column) for column in range(len(table.columns))] for row in range(len(names))]
     costs = list(table.cost_without_attack)
     if any(value is not None for value in table.baseline):
         names.append("local baseline")
-        errors.append(table.baseline)
+        errors.append([*map(number, table.baseline)])
         costs.append(None)
     return [
         Column("error with", [in_lines(name, " +") for name in names], left=True),
-        *(_numbers(in_lines(name, " +", 13), [row[i] for row in errors]) for i, name in enumerate(table.columns)),
+        *(Column(in_lines(name, " +", 13), [row[i] for row in errors]) for i, name in enumerate(table.columns)),
         Column("cost without\nattack", [number(cost, sign=True) for cost in costs]),
     ]
 

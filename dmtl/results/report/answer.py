@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from dmtl.results._defence_table import Defence
 from dmtl.results.baseline import BEST_ALONE, advise_baseline, better_baseline, choose_baseline, learns_alone
 from dmtl.results.report.formatting import MANY_RUNS, join_names, number
 from dmtl.results.report.reader import Run
@@ -16,12 +17,12 @@ NAMED = 3
 
 
 def answers(summaries: Sequence[RunReport]) -> list[str]:
-    """Return a sentence on each run that has a local baseline or Byzantine neighbours; one on all of many runs."""
+    """Return a text on each run with a baseline or attackers, with a line for each finding; or one on many runs."""
     if len(summaries) > MANY_RUNS:
         gains = [summary.gain for summary in summaries if summary.gain is not None]
         gaining = sum(gain > 0 for gain in gains)
         return [f"{gaining} of {len(gains)} runs have a lower mean error than their local baseline."] if gains else []
-    clauses = {summary.name: "; ".join(filter(None, _list_findings(summary))) for summary in summaries}
+    clauses = {summary.name: ".\n".join(filter(None, _list_findings(summary))) for summary in summaries}
     return [f"{name}: {text}." for name, text in clauses.items() if text]
 
 
@@ -47,7 +48,18 @@ def _list_findings(summary: RunReport) -> list[str]:
     """Return the clauses on the gains of a run, its defence and its backdoor; some may be empty."""
     success = summary.backdoor_success
     backdoor = "" if success is None else f"the success of the backdoor is {success:.1%}"
-    return [_describe_gains(summary), summary.following, summary.defence.sentence if summary.defence else "", backdoor]
+    return [_describe_gains(summary), summary.following, *_divide_verdict(summary.defence), backdoor]
+
+
+def _divide_verdict(defence: Defence | None) -> list[str]:
+    """Return the outcome of an attack, its evidence, the guarantee and further remarks as separate clauses."""
+    if defence is None:
+        return []
+    if not defence.guarantee:
+        return [defence.sentence]
+    evidence, _, remarks = defence.sentence.removeprefix(defence.outcome).partition(f"; {defence.guarantee}")
+    evidence = evidence.removeprefix(" (").removesuffix(")")
+    return [defence.outcome, *evidence.split("; "), defence.guarantee, remarks.removeprefix("; ")]
 
 
 def _describe_gains(summary: RunReport) -> str:

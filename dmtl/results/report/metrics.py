@@ -85,7 +85,7 @@ def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunRep
         stage = " before personalising" if any(named[name].config.get("personalise") for name in moving) else ""
         warnings.append(
             f"{join_names(list(moving))} had not converged{stage}: {losses} {describe_change(moving[farthest])} "
-            f"in the last third. Give more --rounds, or leave it out."
+            f"in the last third. Try more --rounds."
         )
     if others:
         settings = ", ".join(
@@ -107,6 +107,7 @@ def summarise(run: Run, baseline: Run | None = None) -> RunReport:
     worst = max(measured, key=_badness, default=None)
     gains = [outcome.gain for outcome in honest if outcome.gain is not None]
     series = compute_series(run)
+    unpersonalised_metric = f"method_{metric(run)}"
     return RunReport(
         name=visible(run.folder.name),
         folder=str(run.folder),
@@ -145,6 +146,7 @@ def summarise(run: Run, baseline: Run | None = None) -> RunReport:
         classes=_summarise_classes(run, honest),
         defence=read_defence(run.folder),
         following=describe_following(rank.last for rank in run.honest)[0],
+        unpersonalised_error=mean(rank.last(unpersonalised_metric) for rank in run.honest),
         backdoor_success=mean(rank.last("backdoor_success") for rank in run.honest),
     )
 

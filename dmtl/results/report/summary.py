@@ -214,6 +214,8 @@ class RunReport:
     """how far networks followed their neighbours, and why some stayed alone"""
     test_set: str = "own"
     """whether each rank is scored on its own test rows, or on the common ones"""
+    unpersonalised_error: float | None = None
+    """``error`` before personalising; None in a run without that step"""
 
     def by_log_loss(self) -> RunReport:
         """Return the results with the log loss as their error, if there is one.
