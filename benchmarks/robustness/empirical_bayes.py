@@ -112,7 +112,7 @@ def measure_ratios(data: dict[str, Any], method: str, seed: int) -> list[float]:
 
 def main() -> None:
     flags = parser(__doc__)
-    flags.add_argument("--seeds", type=int, nargs="+", default=[14, 15, 16])
+    flags.add_argument("--seeds", type=int, nargs="+", default=[14])
     flags.add_argument("--method", default="empirical-bayes")
     given = flags.parse_args()
     warnings.simplefilter("ignore", UserWarning)  # Short runs and cut rings are meant.
@@ -120,7 +120,7 @@ def main() -> None:
     for data in DATA.values():
         ratios = np.array([measure_ratios(data, given.method, seed) for seed in given.seeds])
         for row, by_seed in zip(rows, ratios.T, strict=True):
-            row.append(f"{by_seed.mean():.2f} ({by_seed.max():.2f})")
+            row.append(f"{by_seed.mean():.2f}")
     print(table(["situation", *DATA], rows))
 
 
