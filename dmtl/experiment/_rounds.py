@@ -37,7 +37,7 @@ def decide_rounds(settings: Settings, method: Method, screen: Screen, situation:
     config = settings.config
     network = situation.network
     has_lost_stop = bool(settings.request.stop) and not config.stop  # It has given way to a defence.
-    expects_attack = bool(network.byzantine) or has_lost_stop or _has_fixed_length(config, screen, situation)
+    expects_attack = bool(network.byzantine) or has_lost_stop or _has_fixed_length(settings.request, screen, situation)
     if config.rounds:
         tests_convergence = config.tune and (not expects_attack or method._sharing is Sharing.NOTHING)
         return _decide_stop(settings, method) if tests_convergence else settings
@@ -118,9 +118,10 @@ def _has_fixed_length(config: Config, screen: Screen, situation: Situation) -> b
     """
     if not config.tune:
         return situation.hides_attackers and not screen.linear
-    # A stored run no longer says 'auto', so it is known by its rounds and by the anchor of its screen.
+    # A stored run no longer says 'auto', so it is known by its anchor and by the settings that a plan fills in.
+    is_planned = bool(config.rounds and config.tune_folds and config.eval_every)
     has_anchor = screen.anchored or screen._starts_alone
-    may_be_auto = has_anchor and (situation.hides_attackers or config.rounds > 0)
+    may_be_auto = has_anchor and (situation.hides_attackers or is_planned)
     return may_be_auto and situation.rules.fixes_tuned_length and config.agreement == "robust"
 
 

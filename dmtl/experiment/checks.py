@@ -47,11 +47,12 @@ from dmtl.experiment._defence.screen_checks import (
     warn_of_exposure,
     warn_of_small_draws,
 )
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.registry import methods_without, tasks_that_are
 from dmtl.experiment.termination import GAP, certifies, parse_stop, unreliable
 from dmtl.experiment.user_code import is_place
 from dmtl.experiment.wrappers import private_layers, trains_private_layers
+from dmtl.formats.table import FORMAT
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
@@ -153,6 +154,8 @@ def _check_cnn(config: Config) -> list[str]:
         "'frank-wolfe' is for convex losses, and does not train 'cnn': its first step discards the initial weights. "
         "Use 'laplacian', 'cross-stitch' or 'relationship-network'."
     )
+    if true_format(config) < FORMAT:  # A stored run must still resume.
+        return [objection]
     return _raise_unless_forced([objection], config)
 
 

@@ -72,3 +72,7 @@ def test_the_cells_of_a_study_share_the_slowest_solver(screens, solver):
 def test_settings_of_format_9_end_with_the_errors_of_their_release():
     run = run_once("", RUN | {"screen": "auto", "rounds": 10, "format": 9})
     assert sum(row["test_rmse"] for row in run.rows) == pytest.approx(3.0200809693968313)
+
+
+def test_a_named_screen_keeps_the_stopping_rule_of_a_tuned_run():
+    assert plan(screen="gate-cap-anchor", tune="strength=0.1:1", rounds=2000).config.stop
