@@ -121,7 +121,7 @@ def test_a_1_is_far_from_a_nearly_constant_column():
     rare = np.tile([0.002] + [0.0] * 19, 4)
     rare[0] = 1
     table = pd.DataFrame({"site": np.repeat([*"abcd"], 20), "rare": rare, "y": np.sin(np.arange(80))})
-    with pytest.warns(dmtl.RunWarning):
+    with pytest.warns(Warning, match="rare"):
         model = dmtl.fit(table, target="y", task="site", folds=0, progress=False)
     with pytest.warns(UserWarning, match="extrapolates far"):
         model.predict(pd.DataFrame({"site": ["d"], "rare": [1.0]}))
