@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from dmtl.core._decision import METHOD, Decision
+from dmtl.core._decision import METHOD, Decision, Notice
 from dmtl.core.types import Method
 from dmtl.experiment._decisions import Settings
 from dmtl.experiment.config import Config
@@ -17,6 +17,8 @@ __all__ = ["decide_step_size", "with_image_shape"]
 
 _HEAVY_BALL = ("fedavg-gossip", "fedprox-gossip", "local")
 """The methods whose momentum is a sum of the gradients of a round. That of 'diffusion' is an average."""
+_ONLINE = ("dmtc", "dmtc-joint", "drom")
+"""The methods whose own default step falls as 1 / sqrt(t), and is soon too short to train a neural network."""
 
 
 def with_image_shape(data: Rows, config: Config) -> Rows:
@@ -29,10 +31,16 @@ def with_image_shape(data: Rows, config: Config) -> Rows:
 
 def decide_step_size(settings: Settings, method: Method, data: Rows, batches: int) -> tuple[Settings, Method]:
     """Fill in the step size, which other losses take from their curvature. An epoch has so many ``batches``."""
-    has_setting = "step_size" in getattr(method, "__dataclass_fields__", ())
-    if not (isinstance(data.task, CNN) and has_setting and method.step_size is None) or method.steps_anywhere:
+    if not isinstance(data.task, CNN):
         return settings, method
-    factor = _sum_momentum(method, batches) if settings.config.algorithm["name"] in _HEAVY_BALL else 1.0
+    name = settings.config.algorithm["name"]
+    if name in _ONLINE and settings.find_stated(METHOD + "step_size") is None:
+        reason = f"{name!r} takes the constant step size {STEP_SIZE}, because its falling one trains 'cnn' too slowly."
+        return settings.change_method(method, [Decision(METHOD + "step_size", STEP_SIZE, reason, Notice.LOG)])
+    has_setting = "step_size" in getattr(method, "__dataclass_fields__", ())
+    if not (has_setting and method.step_size is None) or method.steps_anywhere:
+        return settings, method
+    factor = _sum_momentum(method, batches) if name in _HEAVY_BALL else 1.0
     reason = "the loss 'cnn' has a default step size, because its curvature is not known."
     if factor > 1:
         reason += f" It is shortened, because the momentum applies a gradient up to {factor:.1f} times."

@@ -101,6 +101,8 @@ def test_ranks_share_the_common_test_set_and_the_score_of_equal_models(bars):
     ("algorithm", "step_size"),
     [
         *(("diffusion", 0.1), ("fedavg-gossip", 0.1), ("diffusion:0.5", 0.5), ("gt-adam", None)),
+        ("drom", 0.1),
+        ("drom:step_size=0.1/sqrt(t)", "0.1/sqrt(t)"),
         ("diffusion:momentum=0.9", 0.1),
         ("local:momentum=0.9", 0.1),  # A single step in a round has no momentum.
         ("local:momentum=0.25,steps=2", 0.08),
