@@ -73,9 +73,9 @@ def run_dmtl(given: argparse.Namespace) -> dict[str, float]:
     errors = []
     evaluate = Runner._evaluate
 
-    def timed(runner: Runner, states: list) -> None:
+    def timed(runner: Runner, states: list, is_last: bool = False) -> None:
         began = time.process_time()
-        evaluate(runner, states)
+        evaluate(runner, states, is_last)
         seconds.append(time.process_time() - began)
 
     Runner._evaluate = timed
