@@ -145,7 +145,9 @@ def test_the_graph_of_the_graphs_page_places_each_clinic_on_its_node():
     table["dose"] = 2 * table["age"] + rng.normal(size=80)
     scope = {"dmtl": package, "table": table}
     exec(block("docs/graphs.md", "nx.Graph("), scope)
-    assert scope["model"].tasks == ("north", "south", "east", "west")
+    assert scope["model"].tasks == ("east", "north", "south", "west")
+    with pytest.raises(package.ConfigError, match="only the graph has 'west'"):
+        exec(block("docs/graphs.md", "nx.Graph("), scope | {"table": table.replace("west", "lake")})
 
 
 def test_the_simulation_of_the_python_page_finds_the_law_of_its_rows():
