@@ -110,9 +110,7 @@ class Console(Observer):
         if self._owes_length and self._plan.config.stop:  # Most such runs end long before their limit.
             self._owes_length = False
             limit = self._plan.config.rounds
-            say(
-                f"this run goes on until it converges, for up to {limit:,} rounds; --rounds sets fewer."
-            )
+            say(f"this run goes on until it converges, for up to {limit:,} rounds; --rounds sets fewer.")
         if not sys.stderr.isatty():
             say(f"round {evaluation.round}{self._of}, loss {evaluation.losses[0]:.4g}{self._time_left.describe()}")
         if self._plateau and evaluation.round < self._plan.config.rounds and (sentence := self._plateau.describe()):

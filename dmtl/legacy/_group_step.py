@@ -24,7 +24,7 @@ class _Format9(GroupStep):
         return np.array([group_weights, group_weights, equal_weights]), prior
 
     def estimate_spread(self, own: OwnRows, slopes: Vec, distances: Vec) -> float:
-        return float(min(own.alone.uncertainty, slopes @ slopes))
+        return min(own.alone.uncertainty, float(slopes @ slopes))
 
 
 def choose_group_step(number: int) -> GroupStep:

@@ -97,7 +97,7 @@ def _find_order(is_complete: NDArray[np.bool_], owners: NDArray[np.int64]) -> li
     """Return for each process one whose folder has the states of all its ranks; nothing if some are scattered."""
     order = []
     for process in range(len(is_complete)):
-        has_all = is_complete[:, owners == process].all(axis=1)
+        has_all = np.asarray(is_complete[:, owners == process].all(axis=1))
         if not has_all.any():
             return []
         order.append(process if has_all[process] else int(has_all.argmax()))

@@ -15,7 +15,7 @@ signals only if it is asked to, which the command line does.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from math import inf, isfinite
 from pathlib import Path
@@ -88,7 +88,7 @@ class Runner:
         self.states: States = states or ()
         self.warnings: list[str] = []
         self._history = History() if history else None
-        self._shows_progress = lambda: progress and self.backend.first
+        self._shows_progress: Callable[[], bool] = lambda: progress and self.backend.first
         config = plan.config
         bar = ProgressBar(config.rounds, self._shows_progress, bool(config.stop), bool(config.personalise))
         self._observers = [*observers, self._history, bar] if self._history else [*observers, bar]

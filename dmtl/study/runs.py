@@ -232,7 +232,7 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
     from dmtl.results.ending import read_ending
     from dmtl.runtime.backend import minimises
 
-    rows = []
+    rows: list[dict[str, Any]] = []
     for rank in sorted({*events["round"], *plan.byzantine}):  # A dead attacker still counts in the Byzantine share.
         last = events["round"].get(rank, {})
         numbers = {name: value for name, value in last.items() if isinstance(value, float | int | None)}

@@ -138,6 +138,7 @@ class TorchTask(NetworkTask):
 
     @contextmanager
     def sample_rows(self, count: int, seed: Sequence[int], keeps_training: bool) -> Iterator[NetworkTask]:
+        """Lend a task with samples of the rows, from which BatchNorm takes its statistics too."""
         reference = self.network.reference
         with super().sample_rows(count, seed, keeps_training) as sampled:
             self.network.reference = sampled.parts.train.x  # BatchNorm would otherwise pass over all training rows.

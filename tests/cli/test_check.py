@@ -293,7 +293,7 @@ def test_the_table_has_all_sections():
     titles = [line for line in text.splitlines() if line and not line.startswith(" ")]
     former = ["screen against liars", "memory of a rank (estimate, without Python and its libraries)"]
     assert [*titles, *former] == list(report("--screen", "median", "--byzantine", "1", "--attack", "nan"))
-    assert len(titles) == 11
+    assert len(titles) == 12
 
 
 def test_under_mpi_rank_0_reports_on_as_many_ranks_as_were_started(monkeypatch):

@@ -288,7 +288,7 @@ class LocalGossip(InnerOuter):
         """A message holds a part of the model, or the whole of it, perhaps with the mean squares of Adam."""
         if self.parts > 1:
             return Payload.OTHER
-        return Payload.MODEL_FIRST if self.share_squares and self.optimizer == "adam" else Payload.MODELS
+        return Payload.MODEL_FIRST if self.share_squares and self.optimizer == "adamw" else Payload.MODELS
 
     def for_links(self, plain_links: bool) -> LocalGossip:
         """Return the method with a momentum that is stable on such links, unless one is given."""

@@ -90,7 +90,8 @@ class ImageFormat(NamedTuple):
     def convert(self, images: NDArray[Any], notes: list[str]) -> NDArray[np.float64]:
         """Return new images as the rows that the run would have read."""
         rows = np.moveaxis(images, *self.choose_move(images.shape)).reshape(len(images), self.pixels)
-        return np.divide(rows, self.choose_divisor(rows, notes), dtype=np.float64)
+        pixels: NDArray[np.float64] = np.divide(rows, self.choose_divisor(rows, notes), dtype=np.float64)
+        return pixels
 
 
 def find_channel_move(given: tuple[int, ...], wanted: tuple[int, ...]) -> tuple[int, int] | None:

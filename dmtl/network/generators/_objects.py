@@ -5,7 +5,6 @@ Unlike a file, a graph of networkx keeps its other attributes, because the user'
 
 from __future__ import annotations
 
-from collections.abc import Hashable
 from numbers import Real
 from typing import Any
 
@@ -42,7 +41,7 @@ def number_graph(given: nx.Graph | nx.DiGraph) -> nx.Graph | nx.DiGraph:
     return renumber(graph, [*identifiers])
 
 
-def spell_node(node: Hashable) -> str:
+def spell_node(node: object) -> str:
     """Return the name of a node. pandas turns whole numbers into floats when it reads them beside weights."""
     return str(node).removesuffix(".0") if isinstance(node, Real) else str(node)
 
@@ -56,7 +55,7 @@ def convert_matrix(given: Any) -> nx.Graph:
             "rows into its index, or convert a list of links to a graph of networkx."
         )
     try:
-        matrix = cells.astype(np.float64)
+        matrix: Mat = cells.astype(np.float64)
     except (TypeError, ValueError):
         raise ConfigError("topology has entries that are not numbers. Give 0 for no link, or else a weight.") from None
     names, matrix = _name_rows(given, matrix)

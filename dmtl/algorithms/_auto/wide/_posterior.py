@@ -95,7 +95,7 @@ def _rotate(vectors: Mat, features: Mat, scores: Mat) -> Mat:
     c = len(scores)
     if c == 1:
         return (vectors.reshape(-1, q) @ features).reshape(vectors.shape)
-    by_score = vectors.reshape(-1, q, c).mT
+    by_score: Mat = vectors.reshape(-1, q, c).mT
     if q > _MANY_FEATURES:
         by_score = by_score.reshape(-1, q)
     return ((by_score @ features).reshape(-1, c, q).mT @ scores).reshape(vectors.shape)

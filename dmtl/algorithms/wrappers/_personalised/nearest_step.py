@@ -140,7 +140,7 @@ class GroupStep:
 
         It is about the rank's uncertainty. It is less if the models are much shrunk, or stem from larger sites.
         """
-        return float(min(own.alone.uncertainty, slopes @ slopes, float(compute_median(distances))))
+        return min(own.alone.uncertainty, float(slopes @ slopes), float(compute_median(distances)))
 
     def _find_suspects(self, own: OwnRows, neighbours: _Neighbours, model: Vec, is_echo: Mask) -> Mask:
         """Mark the neighbour that pulls hardest towards ``model`` and is no echo, and those that have copied it."""
