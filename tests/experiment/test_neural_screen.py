@@ -36,7 +36,7 @@ def name_screen(planned):
         ({"ranks": 9}, "gate+cs-plus:2"),
         ({"ranks": 6}, "gate+cs-plus:2"),
         ({"ranks": 5}, "gate+self-centred-clipping:2"),
-        ({"topology": "ring"}, "gate+self-centred-clipping:1"),
+        ({"topology": "ring"}, "geometric-median"),
         ({"topology": "pull:s=4"}, "gate+self-centred-clipping:2"),
         ({"time_varying": "activation:p=0.6"}, "gate+self-centred-clipping:2"),
         ({"link": "drop=0.3"}, "gate+self-centred-clipping:4"),

@@ -68,6 +68,8 @@ def _choose_for_graph(network: Network) -> list[Spec]:
     degrees = _count_usual_neighbours(network)
     if min(degrees) < 2:  # Each screen below would leave a rank with a single neighbour to learn alone.
         return []
+    if min(degrees) == 2:  # Beside an attacker, a clipping rank would stop listening and yet pull its other neighbour.
+        return [{"name": "geometric-median"}]
     has_all_messages = not (network.changing or network.conditions.incomplete)
     if has_all_messages and (weighted_degree := _find_least_weighted_degree(network)) >= 5:
         name = "cs-plus"
