@@ -13,6 +13,7 @@
 # make dist      build wheel and source archive, and try the wheel in an empty environment
 # make release   add this version to the surfaces and stored runs that tests hold
 # make bench     compare a round with bare MPI
+# make benchmarks measure the main tables, and renew their pages and the READMEs; PAGE=speed measures one page
 # make clean     delete .venv, build results and caches
 PYTHON ?= python3
 VENV := .venv
@@ -21,7 +22,7 @@ PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist worksteal
 QUICK_TESTS := tests/core tests/experiment tests/test_layers.py tests/runtime/test_node_batches.py
 unexport PYTHONDONTWRITEBYTECODE # with it each rank of each test would compile all modules
 
-.PHONY: help setup quick test test-long test-slow test-all durations test-mpis matrix check format docs dist release bench clean
+.PHONY: help setup quick test test-long test-slow test-all durations test-mpis matrix check format docs dist release bench benchmarks clean
 
 help:
 	@sed -n 's/^# //p' Makefile
@@ -90,7 +91,7 @@ dist:
 ## 5. Tag the commit `vVERSION` and push the tag.
 ## 6. Upload `dist/` with `twine upload dist/*`, first to TestPyPI. Before the first release, add the address of the
 ##    repository to `[project.urls]`: the links of the README are relative.
-## 7. `python benchmarks/tools/installed_manual.py WHEEL` follows the README, Start and the tutorials in an empty
+## 7. `python tests/tools/installed_manual.py WHEEL` follows the README, Start and the tutorials in an empty
 ##    environment.
 release: setup
 	version=$$($(BIN)/python -c 'import dmtl; print(dmtl.__version__)') && \
@@ -99,6 +100,13 @@ release: setup
 
 bench: setup
 	$(BIN)/python benchmarks/speed/round_cost.py
+
+benchmarks: setup build/disropt
+	$(BIN)/python -m benchmarks.runner $(PAGE)
+
+## DISROPT is only compared with, so it stays out of the environment.
+build/disropt: | setup
+	$(BIN)/python -m pip install --quiet --no-deps --target $@ disropt==0.1.9 autograd cvxopt dill
 
 clean:
 	rm -rf $(VENV) build dist .mypy_cache .pytest_cache .ruff_cache

@@ -3,7 +3,8 @@
     python benchmarks/accuracy/defaults.py --data FOLDER [--tune] [--methods trace-norm mocha]
         [--sets exam school] [--jobs 2]
 
-FOLDER has the schools, land mines and watches, see real_tasks.py; without it these sets are left out. Eight tasks each
+FOLDER has the folders school, landmine and watch, each with one .npz file of the arrays X, y and task, and for watch
+also recording. convert.py makes the first two. Without FOLDER these sets are left out. There are eight tasks each
 on a ring, and nothing else is given. 'small' has tasks of ten rows and ten features. A cell has the mean test error of
 the tasks: RMSE, relative to the deviation of the test targets, or the share of wrong classes. * marks a run whose ranks
 had not converged, 0 one with a model of zeros, - one that the method refuses, and 'slow' one that took too long.
@@ -35,7 +36,7 @@ from dmtl.runtime.simulated import run_nodes
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser, say, table
-from benchmarks.tools import exactness
+from tests.tools import exactness
 
 TASKS = 8
 ALONE = "alone"

@@ -2,7 +2,7 @@
 
     python benchmarks/accuracy/protocols.py --data FOLDER [--sets school survey] [--splits 10]
 
-protocols.md lists the files in FOLDER, and explains the table.
+further.md lists the files in FOLDER, and explains the table.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ def main() -> None:
     """Print the table."""
     flags = parser(__doc__, data=True)
     flags.add_argument("--sets", nargs="+", choices=SETS, default=[*SETS])
-    flags.add_argument("--splits", type=int, help="default: as many as in protocols.md")
+    flags.add_argument("--splits", type=int, help="default: as many as in further.md")
     given = flags.parse_args()
     require_data(flags, given)
     warnings.simplefilter("ignore")

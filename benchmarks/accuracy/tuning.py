@@ -2,7 +2,7 @@
 
     python benchmarks/accuracy/tuning.py --data FOLDER [--seeds 30 31] [--slow]
 
-FOLDER is that of robustness/screened.py. tuning.md explains the tables.
+FOLDER is that of robustness/screened.py. further.md explains the tables.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
     python benchmarks/accuracy/wide.py [--data FOLDER] [--seeds 2] [--sets har ...] [--tables errors costs]
 
-wide.md defines the figures, and lists the files of FOLDER.
+further.md defines the figures, and lists the files of FOLDER.
 """
 
 from __future__ import annotations
@@ -228,7 +228,7 @@ def main() -> None:
             continue
         file, read, aim = FILES[name]
         if not (options.data and (options.data / file).is_file()):
-            flags.error(f"the set {name!r} needs {file} in the folder of --data. See wide.md, or name other --sets.")
+            flags.error(f"the set {name!r} needs {file} in the folder of --data. See further.md, or name other --sets.")
         cases[name] = Case(partial(read, options.data / file), aim)
     seeds = range(FIRST_SEED, FIRST_SEED + options.seeds)
     tables = {"costs": list_costs(), "errors": list_errors(cases, seeds)}

@@ -1,4 +1,4 @@
-"""The tasks of wide.py, generated and real. wide.md says where the files come from."""
+"""The tasks of wide.py, generated and real. further.md says where the files come from."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 python benchmarks/figures/byzantine_share.py [--out docs/images/byzantine-share.png]
 
-It takes two minutes of processor time, and also writes the figure's numbers into byzantine_share.md.
+It takes two minutes of processor time, and also prints the figure's numbers.
 """
 
 from __future__ import annotations
@@ -35,8 +35,7 @@ def main() -> None:
         shutil.copy(Path(folder, "figure.png"), given.out)
         report = [*dmtl, "report", folder, "--format", "markdown"]
         table = subprocess.run(report, check=True, capture_output=True, text=True).stdout
-    head = f"# Error by the share of Byzantine ranks\n\n```\ndmtl {shlex.join(study)}\n```\n\n"
-    Path(__file__).with_suffix(".md").write_text(head + table, encoding="utf-8")
+    print(table)
 
 
 if __name__ == "__main__":

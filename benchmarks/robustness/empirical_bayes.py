@@ -1,4 +1,4 @@
-"""What does `empirical-bayes` keep of its gain under attacks that pass its screen? empirical_bayes.md has the table."""
+"""What does `empirical-bayes` keep of its gain under attacks that pass its screen? defence.md has the table."""
 
 from __future__ import annotations
 

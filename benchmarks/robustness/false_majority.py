@@ -1,4 +1,4 @@
-"""Error of ten honest tasks over that of learning alone, as false tasks become the majority; writes false_majority.md.
+"""Error of ten honest tasks over that of learning alone, as false tasks become the majority.
 
 python benchmarks/robustness/false_majority.py [--seeds 3]
 """
@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import warnings
-from pathlib import Path
 
 import numpy as np
 import pandas as pd
@@ -26,20 +25,6 @@ SETS = {
 """The source, the columns of tasks, targets and features, and the training rows of a task."""
 FALSE_ROWS = ("units", "reversed", "shifted", "scattered")
 FORGERIES = ("pull", "mislead")
-INTRODUCTION = """# A false majority
-
-```
-python benchmarks/robustness/false_majority.py
-```
-
-Ten honest tasks learn by `dmtl.fit` on a complete graph, beside 3, 10 or 30 false ones. Cells are their squared test
-error over that of learning alone (`local:best=true`), from sums over {seeds} seeds: first by default, then with
-`trust_majority=false`. A task has 15 rows of Exam, 10 of Hsb82
-or 6 of Produc, whose amounts are logarithms. False tasks have every second column 1,000 times too large (units),
-opposite slopes (reversed), or slopes that are moved by twice their length in one direction (shifted) or each in its
-own (scattered). Or their ranks run `forge` with that aim.
-
-"""
 
 
 def draw_tasks(name: str, rng: np.random.Generator) -> pd.DataFrame:
@@ -117,7 +102,6 @@ def main() -> None:
         ]
     table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
     table += f"\nThe worst single draws have {', '.join(worst_draws)}.\n"
-    Path(__file__).with_suffix(".md").write_text(INTRODUCTION.format(seeds=seeds) + table)
     print(table)
 
 

@@ -2,7 +2,7 @@
 
 python benchmarks/robustness/neural_screens.py [--cases ring common] [--rounds 1000] [--data FOLDER]
 
-neural_screens.md explains the tables. The cases 'cnn' and 'cnn-shards' need MNIST.
+further.md explains the tables. The cases 'cnn' and 'cnn-shards' need MNIST.
 """
 
 from __future__ import annotations

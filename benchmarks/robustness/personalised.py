@@ -3,7 +3,7 @@
     python benchmarks/robustness/personalised.py --data FOLDER [--parts methods others lengths time]
 
 FOLDER holds school/school.npz and landmine/landmine.npz (X, y, task), and computer_survey/computer_survey.npz (design,
-rating). personalised.md explains the tables.
+rating). further.md explains the tables.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
     python benchmarks/robustness/promise.py [--seed 1] [--scenarios 100] [--fix model=network graph=ring]
 
 Each scenario is run by `auto` with its Byzantine ranks, by the honest ranks among themselves, and by each rank alone.
-The worst scenarios are then repeated on new rows, to tell harm from noise. promise.md defines the figures.
+The worst scenarios are then repeated on new rows, to tell harm from noise. further.md defines the figures.
 """
 
 from __future__ import annotations

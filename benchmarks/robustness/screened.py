@@ -2,7 +2,7 @@
 
     python benchmarks/robustness/screened.py --data FOLDER [--methods trace-norm dmtrl]
 
-FOLDER holds school/school.npz (X, y, task) and computer_survey/computer_survey.npz (design, rating). screened.md
+FOLDER holds school/school.npz (X, y, task) and computer_survey/computer_survey.npz (design, rating). further.md
 explains the table.
 """
 

@@ -1,8 +1,8 @@
-"""The table of README.md: the test error of a primal-dual method under attack, on three graphs.
+"""The test error of a primal-dual method under attack, on three graphs.
 
 python benchmarks/robustness/topologies.py [--seeds 5]
 
-topologies.md explains the table.
+defence.md explains the table.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser, planned, save_csv, say, table
 from benchmarks.speed.costs_problems import BLOCKS, Block, central, missing
-from benchmarks.tools.exactness import Builder
+from tests.tools.exactness import Builder
 
 GRAPHS = {"ring": ("ring", 20), "torus": ("torus:4x4", 16), "small-world": ("small-world:k=4,p=0.3,seed=1", 32)}
 TOLERANCES = (1e-3, 1e-6)

@@ -11,17 +11,6 @@ from typing import Any, NamedTuple
 import numpy as np
 
 import dmtl
-from benchmarks.tools import exactness
-from benchmarks.tools.exactness import (
-    Builder,
-    collaborative,
-    common,
-    coupled,
-    graph_relations,
-    mixed_effect_kernel,
-    mixing_distance,
-    penalised,
-)
 from dmtl.algorithms.penalties.network import Fused
 from dmtl.algorithms.penalties.norms import Columns, Entries, Peaks, Rows
 from dmtl.algorithms.penalties.penalty import Gauge
@@ -31,6 +20,17 @@ from dmtl.algorithms.penalties.sums import Dirty, Robust, RobustFeatures
 from dmtl.algorithms.penalties.tree import Tree
 from dmtl.algorithms.regularised.central import Problem, problem
 from dmtl.core.task import Smooth, Task
+from tests.tools import exactness
+from tests.tools.exactness import (
+    Builder,
+    collaborative,
+    common,
+    coupled,
+    graph_relations,
+    mixed_effect_kernel,
+    mixing_distance,
+    penalised,
+)
 
 SHARE = 0.1
 

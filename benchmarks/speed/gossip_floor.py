@@ -130,11 +130,6 @@ class Gossip:
         return (values.sum(axis=0) - values[1:].max(axis=0) - values[1:].min(axis=0)) / (len(rows) - 2)
 
 
-def time_round(pairs: Indices, options: Options, rounds: int = 200) -> float:
-    """Return the processor seconds of a round in one process, on the undirected links ``pairs`` (m, 2)."""
-    return _play(Gossip(np.asarray(pairs), options), rounds) / rounds
-
-
 def _play(gossip: Gossip, rounds: int) -> float:
     bytes(2**24)  # Freeing this raises the size from which glibc maps new pages for each intermediate result.
     began = process_time()

@@ -1,4 +1,4 @@
-"""Strong and weak scaling of dmtl fit: measures it, and writes scaling.md and scaling.png.
+"""Strong and weak scaling of dmtl fit: measures it, and writes scaling.md and scaling.png into build/scaling.
 
     python benchmarks/speed/scaling.py --again               all jobs, for at most 28 minutes
     python benchmarks/speed/scaling.py --again --jobs many   repeats one job, and keeps the others
@@ -60,7 +60,7 @@ def parse_options() -> argparse.Namespace:
     flags.add_argument("--scale", type=float, default=1.0, help="times the size of the jobs")
     flags.add_argument("--minutes", type=float, default=28, help="runs that do not fit into this time are left out")
     flags.add_argument("--again", action="store_true", help="forget the kept runs of these jobs and processes")
-    flags.add_argument("--out", type=Path, default=Path(__file__).parent, help="folder of the three results")
+    flags.add_argument("--out", type=Path, default=Path("build/scaling"), help="folder of the three results")
     flags.add_argument("--scratch", type=Path, help="folder for 2 GB of tables, which all processes can read")
     return flags.parse_args()
 

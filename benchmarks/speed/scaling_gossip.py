@@ -1,4 +1,4 @@
-"""Gossip of 10,000 tasks with a Byzantine fifth, on one and two processes beside its floor; writes scaling_gossip.md.
+"""Gossip of 10,000 tasks with a Byzantine fifth, on one and two processes beside its floor.
 
 It needs Linux and an idle machine, and Open MPI to count bytes. Turns are repeated while they fit into --minutes.
 """
@@ -95,7 +95,6 @@ def main() -> None:
     flags.add_argument("--tasks", type=int, default=10_000)
     flags.add_argument("--rounds", type=int, default=300)
     flags.add_argument("--minutes", type=float, default=5, help="one turn is measured in any case")
-    flags.add_argument("--out", type=Path, default=Path(__file__).with_suffix(".md"))
     options = flags.parse_args()
     deadline = monotonic() + 60 * options.minutes
     machine = computer(load())
@@ -124,7 +123,6 @@ def main() -> None:
         costs=table(head, [*list_costs(runs)]),
         verdicts=table(["topology", "verdict", "honest test RMSE", "with silent attackers"], [*verdicts.values()]),
     )
-    options.out.write_text(page, "utf-8")
     print(page)
 
 

@@ -22,8 +22,7 @@ python benchmarks/speed/scaling.py --again
 ![Speed-up, efficiency of weak scaling, and memory against the number of processes](scaling.png)
 
 Each row is one run of a whole command, with its start and its files: `dmtl fit` with its five folds. Rows have five
-features, and in a single file the rows of the tasks are shuffled. [Gossip under attack](scaling_gossip.md) has its own
-page.
+features, and in a single file the rows of the tasks are shuffled.
 
 Times are by the clock where each process has a core. **Times with a star are the processor time of the slowest
 process**, because processes shared cores. They leave out the network and the time that processes wait for each other.

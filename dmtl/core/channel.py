@@ -25,7 +25,7 @@ L-smooth and mu <= 1 / (L + s). Proof: the map x -> x - mu (grad f(x) + s (1 - a
 1 - mu s (1 - a_0), and the copies have the weights mu s a_j, so all weights sum to 1. The squared distance of x+ from
 the fixed point is then at most an average of those of x and the c_j. In expectation over the drawn coordinates, that
 of a new copy is an average of those of the old copy and of x. So the largest of these expectations over all ranks never
-grows, and it shrinks if f is strongly convex. ``benchmarks/tools/compressed_methods.py`` measures the stability of the
+grows, and it shrinks if f is strongly convex. ``tests/tools/compressed_methods.py`` measures the stability of the
 other compressors.
 
 *Time-varying graphs.* A schedule gives the active links and the mixing weights of each round. An inactive link has the

@@ -9,7 +9,8 @@ how many Byzantine ranks there may be and nothing else; where it needs a scale, 
 other seeds with equal effort for all. The seeds here are kept for the comparison. The score of a screen in a setting is
 the mean test error of the honest ranks under the worst attack, and screens are ordered by the mean of their places.
 Attacks that need real messages, and ``line-search``, which takes minutes, are left out. So are ``forge``, ``hug``,
-``mirror`` and ``push``, which aim at methods for tasks that differ.
+``mirror`` and ``push``, which aim at methods for tasks that differ, and ``nan`` and ``extreme``, whose messages are
+discarded before any screen sees them.
 """
 
 from __future__ import annotations
@@ -78,6 +79,8 @@ PUBLISHED = Path(__file__).with_name("leaderboard.csv")
 """errors of the screens that come with dmtl"""
 _LEFT_OUT = ("line-search", "forge", "hug", "lure", "mirror", "push", "backdoor", "creep", "edge", "teach")
 """The attacks that search, or that are aimed at one method and not at screens."""
+_DISCARDED = ("extreme", "nan")
+"""The attacks that a screen cannot tell from ``silent``."""
 
 
 class Screens(Board):
@@ -118,6 +121,7 @@ def attacks() -> list[str]:
 
     left_out = {
         *_LEFT_OUT,
+        *_DISCARDED,
         *(name for name in BUILTIN["attack"] if issubclass(find("attack", name), ProtocolAttack)),
     }
     return [spec("attack", name) for name in sorted(BUILTIN["attack"]) if name not in left_out]

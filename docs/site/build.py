@@ -40,8 +40,8 @@ OTHERS = {
 def pages() -> dict[str, str]:
     """Return the page of the site for every page of the repository."""
     site_pages = {path: page for path, page in OTHERS.items() if (ROOT / path).exists()}
-    for path in sorted(ROOT.glob("benchmarks/*/*.md")):
-        site_pages[path.relative_to(ROOT).as_posix()] = f"tables/{path.parent.name}-{path.name}"
+    for path in sorted(ROOT.glob("benchmarks/*.md")):
+        site_pages.setdefault(path.relative_to(ROOT).as_posix(), f"tables/{path.name}")
     for path in sorted((ROOT / "docs").rglob("*")):
         name = path.relative_to(ROOT).as_posix()
         if path.suffix in (".md", ".ipynb") and name not in site_pages and HERE not in path.parents:

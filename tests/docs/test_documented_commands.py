@@ -6,7 +6,6 @@ and functions that a block only names are made up, and commands for mpirun are s
 
 from __future__ import annotations
 
-import csv
 import re
 import shlex
 from functools import partial
@@ -23,9 +22,9 @@ from tests.support.commands import dmtl
 from tests.support.pages import ROOT, blocks
 
 TEXTS = {
-    path.relative_to(ROOT).as_posix(): path.read_text("utf-8")
-    for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"), ROOT / "benchmarks/speed/compression.md")
+    path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"))
 }
+TEXTS["compression"] = (ROOT / "benchmarks/further.md").read_text("utf-8").split("## Compression")[1].split("\n#")[0]
 ELSEWHERE = {
     "run --data exam --ranks 4": "65 tasks on four processes: tests/mpi/test_groups.py",
     "--transport async": "tests/mpi/test_async_run.py",
@@ -111,7 +110,7 @@ def test_the_scripts_behind_figures_exist_and_have_the_options_that_pages_name()
     sources = {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in ROOT.glob("benchmarks/**/*.py")}
     commands = [
         command.split("#")[0].split()
-        for page in ROOT.glob("benchmarks/*/*.md")
+        for page in ROOT.glob("benchmarks/*.md")
         for found in blocks(page.read_text("utf-8"))
         for command in re.findall(r"^\S*python (benchmarks/.*)$", found.text.replace("\\\n", ""), re.MULTILINE)
     ]
@@ -119,15 +118,6 @@ def test_the_scripts_behind_figures_exist_and_have_the_options_that_pages_name()
     for script, *arguments in commands:
         options = re.findall(r'add_argument\(\s*"(--[\w-]+)"', sources[script] + sources["benchmarks/harness.py"])
         assert [name for name in arguments if name.startswith("--") and name not in options] == [], script
-
-
-def test_the_table_of_costs_is_a_part_of_its_file():
-    with (ROOT / "benchmarks/speed/costs.csv").open(encoding="utf-8") as file:
-        stored = {method: first for method, first, _ in csv.reader(file)}
-    section = (ROOT / "benchmarks/speed/costs.md").read_text("utf-8")
-    rows = re.findall(r"^\| `(.+)` \| (\d+) \| ([\d.]+) \|", section, re.MULTILINE)
-    assert rows
-    assert [stored[method] for method, *_ in rows] == [f"{rounds} ({size} kB)" for _, rounds, size in rows]
 
 
 def test_the_estimator_of_the_python_page_finds_the_law_of_its_rows():

@@ -18,28 +18,23 @@ from tests.support.pages import ROOT
 
 SECTIONS = {
     match[1]: (shlex.split(match[2]), text)
-    for page in sorted(ROOT.glob("benchmarks/*/*.md"))
-    for text in [page.read_text("utf-8").replace("\\\n", "")]
+    for page in sorted(ROOT.glob("benchmarks/*.md"))
+    for text in page.read_text("utf-8").replace("\\\n", "").split("\n#")
     for match in re.finditer(r"^python benchmarks/(\S+)\.py([^#\n]*)", text, re.MULTILINE)
 }
-"""script -> its arguments, and the page that has its figures"""
+"""script -> its arguments, and the section that has its figures"""
 WHOLE = ("accuracy/defaults",)
 SHORT = {
     "accuracy/against_lme4": "--sets sleepstudy --seeds 11",
-    "accuracy/real_tasks": "--seeds 2 --methods pooled alone trace-norm",
-    "accuracy/which_method": "--draws 1",
     "figures/demonstration": "--seeds 1",
-    "robustness/multi_task": "--seeds 1 --tune 0 --attacks sign",
     "robustness/promise": "--scenarios 2 --worst 1 --repeats 2 --jobs 1 --fix model=narrow",
-    "robustness/two_worlds": "--rounds 2 --byzantine 3",
-    "speed/costs": "--rounds 50 --blocks Laplacian --csv costs.csv",
+    "speed/costs": "--rounds 50 --blocks Laplacian",
     "speed/own_loop": "--ranks 3 --sizes 1000",
     "speed/own_loop_memory": "--numbers 1000000 --screens average",
-    "speed/ratios": "--parts nodes --turns 1",
     "speed/round_cost": "--ranks 2 --dims 10 --repeats 1 --seconds 0.01",
 }
 """script -> options that take the place of the page's and end it early"""
-APART = ("accuracy/convert", "accuracy/lora")
+APART = ("accuracy/convert",)
 """scripts with a test of their own"""
 
 

@@ -170,13 +170,6 @@ def test_the_explanations_quote_exact_computations(script):
     assert f"takes longer, {free:.0f} seconds" in text
 
 
-def test_a_coupling_gains_where_its_assumption_holds_and_one_model_does_harm(script):
-    found = script("benchmarks/accuracy/which_method.py").errors("subspace", 16, 40, seed=0)
-    assert found["trace-norm"] < 0.5 * found["alone"]
-    assert found["mean-regularised"] > 0.8 * found["alone"]
-    assert found["pooled"] > 2 * found["alone"]
-
-
 def test_the_two_lines_that_explain_a_round_lead_to_the_mean_of_all_minimisers(script):
     (code,) = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/how-it-works.md").read_text("utf-8"), re.S | re.M)
     goals = np.random.default_rng(0).normal(size=(16, 3))

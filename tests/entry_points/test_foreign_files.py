@@ -19,7 +19,7 @@ from dmtl.results.files import read_arrays
 from tests.support.commands import dmtl
 from tests.support.runs import unpacked
 
-FILE = Path(__file__).parents[2] / "benchmarks/tools/mutated_files.py"
+FILE = Path(__file__).parents[2] / "tests/tools/mutated_files.py"
 spec = importlib.util.spec_from_file_location("mutated_files", FILE)
 assert spec is not None
 assert spec.loader is not None

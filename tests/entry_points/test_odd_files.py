@@ -1,4 +1,4 @@
-"""A few of the random files of benchmarks/tools/odd_files.py: read exactly, or refused in one sentence."""
+"""A few of the random files of tests/tools/odd_files.py: read exactly, or refused in one sentence."""
 
 import importlib.util
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
-spec = importlib.util.spec_from_file_location("odd_files", Path(__file__).parents[2] / "benchmarks/tools/odd_files.py")
+spec = importlib.util.spec_from_file_location("odd_files", Path(__file__).parents[2] / "tests/tools/odd_files.py")
 odd_files = importlib.util.module_from_spec(spec)
 spec.loader.exec_module(odd_files)
 

@@ -1,4 +1,4 @@
-"""Random configurations run or are refused: a few of benchmarks/tools/random_configurations.py."""
+"""Random configurations run or are refused: a few of tests/tools/random_configurations.py."""
 
 import importlib.util
 from pathlib import Path
@@ -14,7 +14,7 @@ from dmtl.runtime.simulated import run_nodes
 from tests.support.commands import dmtl
 
 spec = importlib.util.spec_from_file_location(
-    "random_configurations", Path(__file__).parents[2] / "benchmarks/tools/random_configurations.py"
+    "random_configurations", Path(__file__).parents[2] / "tests/tools/random_configurations.py"
 )
 random_configurations = importlib.util.module_from_spec(spec)
 spec.loader.exec_module(random_configurations)

@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-FILE = Path(__file__).parents[2] / "benchmarks/robustness/robustness_constants.py"
+FILE = Path(__file__).parents[2] / "tests/tools/robustness_constants.py"
 spec = importlib.util.spec_from_file_location("robustness_constants", FILE)
 constants = importlib.util.module_from_spec(spec)
 spec.loader.exec_module(constants)

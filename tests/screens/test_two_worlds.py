@@ -1,4 +1,4 @@
-"""The limits of screens in two weakly connected groups: a few cells of benchmarks/robustness/two_worlds.py."""
+"""The limits of screens in two weakly connected groups: a few cells of tests/tools/two_worlds.py."""
 
 import importlib.util
 from pathlib import Path
@@ -6,9 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-spec = importlib.util.spec_from_file_location(
-    "two_worlds", Path(__file__).parents[2] / "benchmarks/robustness/two_worlds.py"
-)
+spec = importlib.util.spec_from_file_location("two_worlds", Path(__file__).parents[2] / "tests/tools/two_worlds.py")
 two_worlds = importlib.util.module_from_spec(spec)
 spec.loader.exec_module(two_worlds)
 

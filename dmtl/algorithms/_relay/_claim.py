@@ -12,4 +12,4 @@ CHECKED_PRIOR = Claim(
     Evidence.MEASURED,
     needs_majority=True,
 )
-"""``benchmarks/robustness/guarantees.md`` has measurements. The claim names no factor, as new data can exceed any."""
+"""``benchmarks/guarantees.md`` has measurements. The claim names no factor, as new data can exceed any."""

@@ -27,8 +27,7 @@ class DirtyModel(GraphMethod, Scaled):
     'dadmm'; the limit is the central minimiser on every graph, with exactly the same zeros in p_t and q_t.
     Q is 0 where own > shared, and P is 0 where shared > T own. Relative strengths compare ``shared`` with
     max_j sum_t |g_jt| and ``own`` with max_jt |g_jt|, G = [grad f_t(0)]_t, intercepts being free. So with equal shares
-    neither condition is met; the defaults were within 2 % of the best error on seven data sets
-    (``benchmarks/accuracy/default_strengths.py``).
+    neither condition is met.
     Differences from the paper: the lifted form on a network, where the paper solves for all tasks in one place.
 
     Message: z, or z extrapolated ('nids'), d numbers, f = 1.

@@ -67,9 +67,8 @@ class DSML(Screenable, Scaled):
     few rows has little influence. Where the noise is estimated from the task's residuals, u_tj / sqrt(v_tj) has
     Student's distribution, and is replaced by the normal quantile of the same probability. For a feature without effect
     the sum then is chi-square with T degrees of freedom, and q is its quantile at which the probability to keep any of
-    d such features is at most 5 %: proven for linear tasks with n > d and normal noise, measured elsewhere
-    (``benchmarks/accuracy/common_features.py``). The lasso and M_t are computed from Hessians, so logistic tasks work
-    as well as linear ones; their noise is 1.
+    d such features is at most 5 %. That is proven only for linear tasks with n > d and normal noise. The lasso and M_t
+    are computed from Hessians, so logistic tasks work as well as linear ones; their noise is 1.
 
     Message: the sum in the exact average, d numbers, f = 1.
     Wang, Kolar and Srebro, "Distributed multi-task learning", AISTATS 2016.

@@ -41,8 +41,7 @@ class JointSparse(Screenable, Formed, Scaled):
     the method of Baytas et al. with a copy of their server on every rank, and no rank waits. See 'trace-norm'.
 
     W is 0 from the strength max_j |g^j|_2 on, g^j the rows of [grad f_t(0)]_t, intercepts being free. A strength such
-    as 5% is relative to that; the default was within 2 % of the best error on seven data sets
-    (``benchmarks/accuracy/default_strengths.py``).
+    as 5% is relative to that.
 
     Message: replicated: the average in progress and the restart criterion, d + 1 numbers, f = 1; lifted: z, or z
     extrapolated ('nids'), d numbers, f = 1; asynchronous: a record of each task, 2 T (d + 1) numbers, f = 1.

@@ -32,8 +32,7 @@ class RobustMTL(Screenable, Formed, Scaled):
 
     S is 0 where outliers > low_rank, and L is 0 where low_rank > sqrt(T) outliers. Relative strengths compare
     ``low_rank`` with |G|_2 and ``outliers`` with max_t |g_t|_2, G = [grad f_t(0)]_t, intercepts being free. So with
-    equal shares neither condition is met. The defaults found most planted outliers
-    (``benchmarks/accuracy/default_strengths.py``); where there are none, 'trace-norm' predicts better.
+    equal shares neither condition is met. Without outlying tasks, 'trace-norm' predicts better.
 
     Message: replicated: the upper triangle of the average in progress and the restart criterion, d (d + 1) / 2 + 1,
     f = 1; lifted: the upper triangle of D, d (d + 1) / 2, f = 1.
@@ -84,8 +83,7 @@ class RMTFL(Screenable, Formed, Scaled):
     engine solves it, see 'nids', 'pg-extra' and 'dadmm'.
 
     Relative strengths compare ``features`` with max_j |g^j|_2 and ``outliers`` with max_t |g_t|_2, the rows and columns
-    of G = [grad f_t(0)]_t, intercepts being free. With the defaults most planted outliers were found, and the error was
-    within 6 % of the best on seven data sets (``benchmarks/accuracy/default_strengths.py``).
+    of G = [grad f_t(0)]_t, intercepts being free.
 
     Message: replicated: the average in progress and the restart criterion, d + 1, f = 1; lifted: z, d numbers, f = 1.
     Gong, Ye and Zhang, "Robust multi-task feature learning", KDD 2012.

@@ -51,8 +51,8 @@ class TraceNorm(Screenable, Formed, Scaled):
     model w_t is column t of prox(Z + Y / rho), with rho = 4 |Y| / |Z|. Then z_t+ minimises
     f_t(z) + rho/2 |z - w_t + y_t / rho|^2, a step of Douglas-Rachford splitting. Tasks without a Hessian or a proximal
     map take the paper's gradient step. Every fixed point is a minimiser, whatever the delays. The paper proves
-    convergence for steps that shrink with the longest delay; these are full steps, and their convergence is measured
-    (``benchmarks/speed/asynchronous_penalties.py``). A rank that has ended or died stays in the tables with its last
+    convergence for steps that shrink with the longest delay; these are full steps, and their convergence is tested,
+    but not proven. A rank that has ended or died stays in the tables with its last
     record. So the default number of rounds grows with --slow and --link. Ranks that differ in speed by
     themselves need many --rounds, and can end together by --seconds.
     screened=true, which --screen auto chooses, replaces every form and withstands Byzantine ranks. Ranks relay signed
@@ -61,8 +61,7 @@ class TraceNorm(Screenable, Formed, Scaled):
     minimise the problem above, have no exact rank, and depend little on the strength. See "How it works".
 
     W is 0 from the strength |G|_2 on, G = [grad f_t(0)]_t, intercepts being free. A strength such as 5% is relative to
-    that; the default was within 1 % of the best error on seven data sets
-    (``benchmarks/accuracy/default_strengths.py``).
+    that.
 
     Message: replicated: the upper triangle of the average in progress and the restart criterion, d (d + 1) / 2 + 1,
     f = 1; lifted: the upper triangle of D, d (d + 1) / 2, f = 1; factorised: the columns of U and of its tracker,

@@ -1,7 +1,7 @@
 """Where an earlier release computed something wrong, and the line that tells the user so.
 
 Such a run goes on from its models with the corrected method. Every other run reaches the models of its
-release. ``benchmarks/tools/stored_runs.py`` tries both on all methods.
+release. ``tests/tools/stored_runs.py`` tries both on all methods.
 """
 
 from __future__ import annotations

@@ -1,0 +1,35 @@
+"""What ``make benchmarks`` measures."""
+
+REAL_TABLES = {
+    f"real-{table.lower()}": table for table in ("Produc", "Cigar", "prison", "USSeatBelts", "Hsb82", "egsingle")
+}
+PAGES = {
+    "defence": {
+        **{name: f"robustness/real_tables.py {table}" for name, table in REAL_TABLES.items()},
+        "empirical-bayes": "robustness/empirical_bayes.py",
+        "topologies": "robustness/topologies.py",
+        "demonstration": "figures/demonstration.py --out docs/images/demonstration.png",
+    },
+    "guarantees": {
+        "widths": "robustness/widths.py",
+        "long-tails": "robustness/long_tails.py",
+        "missing-messages": "robustness/missing_messages.py",
+    },
+    "speed": {
+        "growth": "speed/growth.py",
+        "lean-ranks": "speed/lean_ranks.py --parts job",
+        "costs": (
+            "speed/costs.py --rounds 400 --graphs torus "
+            '--blocks "joint sparsity" "network lasso" Laplacian "one model for all"'
+        ),
+    },
+    "accuracy": {
+        "defaults": (
+            "accuracy/defaults.py --sets exam synthetic small "
+            "--methods alone auto laplacian trace-norm relationship diffusion"
+        ),
+        "counts": "accuracy/counts.py",
+    },
+}
+"""For each page, the name and the command of each measurement."""
+COMMANDS = {name: command for page in PAGES.values() for name, command in page.items()}

@@ -1,0 +1,58 @@
+"""Filling the marked tables of the pages from the stored results."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+
+from benchmarks.harness import table
+from benchmarks.runner.catalogue import COMMANDS, REAL_TABLES
+from benchmarks.runner.results import Result, read_result, replace_file
+from benchmarks.runner.summaries import SUMMARIES, read_runs
+
+MARKED = re.compile(r"<!-- table (\S+) -->\n(?:(?!<!--).)*<!-- end -->", re.DOTALL)
+
+
+def list_pages(root: Path) -> list[Path]:
+    return sorted([*root.glob("README*.md"), *root.glob("benchmarks/*.md")])
+
+
+def describe_origin(results: Sequence[Result]) -> str:
+    """Return a sentence with the version, processor and cost of some measurements."""
+    origins = dict.fromkeys(
+        f"{f'commit {result.commit}, after ' if result.commit else ''}release {result.release}, on {result.processor}"
+        for result in results
+    )
+    seconds = [result.seconds for result in results]
+    cost = "" if None in seconds else f", in {sum(seconds):.0f} processor seconds"
+    return f"*Measured with {'; '.join(origins)}{cost}.*"
+
+
+def format_block(root: Path, name: str, names_origin: bool) -> str:
+    """Return the text between the markers of a measurement or a summary."""
+    results = [read_result(root, one) for one in (REAL_TABLES if name in SUMMARIES else [name])]
+    tables = [SUMMARIES[name](read_runs(root))] if name in SUMMARIES else results[0].tables
+    parts = [table(head, rows) for head, *rows in tables]
+    if names_origin:
+        parts.append(describe_origin(results))
+        if name not in SUMMARIES:
+            parts.insert(0, f"```\npython benchmarks/{results[0].command}\n```")
+    return "\n\n".join(parts)
+
+
+def format_page(root: Path, page: Path) -> str:
+    """Return a page with the stored tables. The READMEs leave commands and origins to the pages that they link."""
+    text = page.read_text("utf-8")
+    names = MARKED.findall(text)
+    if len(names) != len(re.findall("^<!-- table ", text, re.MULTILINE)):
+        raise SystemExit(f"{page} has a table that is not closed. Add the line '<!-- end -->'.")
+    if unknown := [name for name in names if name not in COMMANDS | SUMMARIES]:
+        raise SystemExit(f"{page} marks the unknown table {unknown[0]!r}. Allowed: {', '.join(COMMANDS | SUMMARIES)}.")
+    blocks = {name: format_block(root, name, names_origin=page.parent != root) for name in names}
+    return MARKED.sub(lambda match: f"<!-- table {match[1]} -->\n\n{blocks[match[1]]}\n\n<!-- end -->", text)
+
+
+def fill_pages(root: Path) -> None:
+    for page in list_pages(root):
+        replace_file(page, format_page(root, page))

@@ -1,0 +1,99 @@
+"""The three pictures of the main job, drawn from the stored results."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pandas as pd
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+from matplotlib.ticker import LogLocator
+
+from benchmarks.runner.results import Table, read_result
+from benchmarks.runner.summaries import METHODS, find_worst, read_runs
+from dmtl.results.report.figures import COLOURS, RED, new_figure, png
+
+STYLES = {
+    "laplacian": {"color": RED, "marker": "v"},
+    "laplacian/median": {"color": COLOURS[1], "marker": "^"},
+    "laplacian/auto": {"color": COLOURS[0], "marker": "o"},
+    "empirical-bayes": {"color": COLOURS[2], "marker": "s"},
+    "diffusion": {"color": COLOURS[3], "marker": "D"},
+    "DISROPT": {"color": COLOURS[6], "marker": "x", "linestyle": "--"},
+    "mpi4py": {"color": "black", "marker": "+", "linestyle": "--"},
+}
+
+
+def finish_figure(figure: Figure, columns: int) -> Figure:
+    for axes in figure.axes:
+        axes.spines[["top", "right"]].set_visible(False)
+        axes.minorticks_off()
+        axes.grid(axis="y", color="0.92")
+    figure.legend(*figure.axes[0].get_legend_handles_labels(), loc="outside lower center", ncols=columns, frameon=False)
+    return figure
+
+
+def scale_errors(panels: list[Axes]) -> None:
+    for axes in panels:
+        axes.axhline(1, color="black", linewidth=1, linestyle=":", label="learning alone")
+    panels[0].set(yscale="log", ylabel="mean test RMSE over learning alone")
+    panels[0].yaxis.set_major_locator(LogLocator(subs=(1, 1.2, 1.5, 2, 3, 5, 8, 9)))
+    panels[0].yaxis.set_major_formatter("{x:g}")
+
+
+def draw_shares(runs: pd.DataFrame) -> Figure:
+    figure = new_figure(10, 3.8)
+    panels = figure.subplots(1, 3, sharey=True)
+    shares = sorted(runs["share"].unique())
+    for axes, topology in zip(panels, runs["topology"].unique(), strict=True):
+        for method, label in METHODS.items():
+            means = [find_worst(runs, method=method, topology=topology, share=share).mean() for share in shares]
+            axes.plot(shares, means, label=label, **STYLES[method])
+        axes.set(title=topology, xticks=shares, xlabel="Byzantine ranks, %")
+    scale_errors(panels)
+    return finish_figure(figure, 5)
+
+
+def draw_rounds(runs: pd.DataFrame) -> Figure:
+    figure = new_figure(10, 4)
+    panels = figure.subplots(1, 2, sharey=True)
+    lengths = sorted(runs["rounds"].unique())
+    lines = [(label, method, "ratio", "-") for method, label in METHODS.items()]
+    lines.insert(3, ("the same before personalising", "laplacian/auto", "before personalising", "--"))
+    for axes, share in zip(panels, (0, 20), strict=True):
+        for label, method, column, dashes in lines:
+            means = [find_worst(runs, column, method=method, share=share, rounds=rounds).mean() for rounds in lengths]
+            axes.plot(lengths, means, label=label, linestyle=dashes, **STYLES[method])
+        axes.set(title=f"{share} % Byzantine" if share else "no attack", xscale="log", xlabel="rounds")
+        axes.set_xticks(lengths, map(str, lengths))
+    scale_errors(panels)
+    return finish_figure(figure, 3)
+
+
+def draw_growth(table: Table) -> Figure:
+    costs = pd.DataFrame(table[1:], columns=table[0]).set_index("program").astype(float)
+    sizes = costs["ranks"].unique()
+    figure = new_figure(10, 3.4)
+    for axes, cost in zip(figure.subplots(1, 3), costs.columns[1:], strict=True):
+        for program, rows in costs.groupby("program", sort=False):
+            axes.plot(rows["ranks"], rows[cost], label=METHODS.get(program, program), **STYLES[program])
+        axes.set(title=f"a rank: {cost}", xscale="log", xlabel="MPI ranks")
+        axes.set_xticks(sizes, [f"{size:.0f}" for size in sizes])
+        if cost.startswith("sent"):
+            axes.set_yscale("log")
+            axes.yaxis.set_major_locator(LogLocator(subs=(1, 3)))
+            axes.yaxis.set_major_formatter("{x:,.0f}")
+        else:
+            axes.set_ylim(0, 1.1 * costs[cost].max())
+    return finish_figure(figure, 5)
+
+
+def draw_pictures(root: Path) -> None:
+    runs = read_runs(root)
+    figures = {
+        "error-by-share.png": draw_shares(runs),
+        "error-by-round.png": draw_rounds(runs),
+        "cost-by-ranks.png": draw_growth(read_result(root, "growth").tables[0]),
+    }
+    for name, figure in figures.items():
+        (root / "docs/images" / name).write_bytes(png(figure))
