@@ -24,6 +24,7 @@ PAGES = {
         ),
     },
     "accuracy": {
+        "against-lme4": "accuracy/against_lme4.py",
         "defaults": (
             "accuracy/defaults.py --sets exam synthetic small "
             "--methods alone auto laplacian trace-norm relationship diffusion"

@@ -24,9 +24,8 @@ def describe_origin(results: Sequence[Result]) -> str:
         f"{f'commit {result.commit}, after ' if result.commit else ''}release {result.release}, on {result.processor}"
         for result in results
     )
-    seconds = [result.seconds for result in results]
-    cost = "" if None in seconds else f", in {sum(seconds):.0f} processor seconds"
-    return f"*Measured with {'; '.join(origins)}{cost}.*"
+    seconds = sum(result.seconds for result in results)
+    return f"*Measured with {'; '.join(origins)}, in {seconds:.0f} processor seconds.*"
 
 
 def format_block(root: Path, name: str, names_origin: bool) -> str:

@@ -29,8 +29,8 @@ class Result(NamedTuple):
     commit: str
     """Empty outside a Git repository."""
     processor: str
-    seconds: float | None
-    """The processor time of the script and its children; None if the script ran without the runner."""
+    seconds: float
+    """The processor time of the script and its children."""
     sources: str
     """A digest of the code, by which an interrupted run recognises finished work."""
     tables: list[Table]

@@ -92,7 +92,7 @@ def measure_floor(options: Namespace) -> tuple[str, Turns]:
         lean_ranks.prepare_floor(Path(folder))
         arguments = [str(lean_ranks.HERE / "lean_ranks_floor.py"), "."]
         floor = partial(time_rank, lean_ranks.RANKS, "floor", arguments, Path(folder))
-        return "the README's job, over its floor", harness.alternated(options.turns, job, floor)
+        return "the screened job, over its floor", harness.alternated(options.turns, job, floor)
 
 
 PARTS = {

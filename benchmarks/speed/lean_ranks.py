@@ -52,7 +52,7 @@ def run(command: list[str], folder: Path) -> str:
 
 
 def prepare_floor(folder: Path) -> None:
-    """Write the rows and the neighbours of each rank of the README's job."""
+    """Write the rows and the neighbours of each rank of the screened job."""
     plan = dmtl.plan(dmtl.load({"data": "produc", "tasks": "0-9", "test": 0.7, "topology": GRAPH, **GOSSIP}))
     for rank in range(RANKS):
         rows = plan.dataset(rank)
@@ -68,7 +68,7 @@ def read_median_rank(folder: Path, side: str) -> dict[str, float]:
 
 
 def measure_job(options: Namespace, folder: Path) -> Iterator[Row]:
-    """Run the README's job and the floor in turns."""
+    """Run the screened job and the floor in turns."""
     prepare_floor(folder)
     turns = []
     for turn in range(options.turns):
@@ -78,7 +78,7 @@ def measure_job(options: Namespace, folder: Path) -> Iterator[Row]:
             run(harness.mpi_job(RANKS, options.python, arguments), folder)
         turns.append((read_median_rank(folder, "dmtl"), read_median_rank(folder, "floor")))
     for label, name, floor_name in (
-        ("the README's job", "job", "job"),
+        ("the screened job", "job", "job"),
         ("a round", "round", "round"),
         ("a round with twin and evaluations", "whole round", "round"),
     ):
