@@ -1,6 +1,6 @@
 """Does a screen hold whenever dmtl says that it does? Random combinations of settings and faults try to show otherwise.
 
-further.md explains the tables. The exit code is 1 if a claim is violated.
+guarantees.md explains the tables. The exit code is 1 if a claim is violated.
 """
 
 from __future__ import annotations

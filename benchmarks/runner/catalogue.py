@@ -11,6 +11,7 @@ PAGES = {
         "demonstration": "figures/demonstration.py --out docs/images/demonstration.png",
     },
     "guarantees": {
+        "faults": "robustness/guarantees.py --draws 1000",
         "widths": "robustness/widths.py",
         "long-tails": "robustness/long_tails.py",
         "missing-messages": "robustness/missing_messages.py",
@@ -30,6 +31,7 @@ PAGES = {
             "--methods alone auto laplacian trace-norm relationship diffusion"
         ),
         "counts": "accuracy/counts.py",
+        "certified": 'effects/certified.py --draws 40 --sites 10 20 100 --lies "shift 3" "shift 2, wide column"',
     },
 }
 """For each page, the name and the command of each measurement."""
