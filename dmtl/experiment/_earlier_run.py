@@ -10,7 +10,6 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.data._images.pixels import differ_in_scale, find_channel_move, spell_bounds, spell_shape
 from dmtl.data.pool import Pool, get_pixel_range
 from dmtl.experiment.saved_models import Model, read_models
 
@@ -50,6 +49,8 @@ class EarlierRun:
         facts = self._facts
         if not (facts.image_shape and facts.pixel_bounds and facts.pixel_range and pool.pixel_bounds):
             return pool
+        from dmtl.data._images.pixels import differ_in_scale, find_channel_move, spell_bounds, spell_shape
+
         if not (move := find_channel_move(pool.image_shape, facts.image_shape)):
             raise ConfigError(
                 f"--start-from {self._folder}: that run had images of {spell_shape(facts.image_shape)}, and these have "

@@ -13,13 +13,13 @@ from statistics import median_low
 import numpy as np
 
 from dmtl.core._decision import Notice
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.types import Vec
 from dmtl.data.split import is_training
 from dmtl.experiment._checked_run import Plan, datasets_of, settings_of, with_settings
 from dmtl.experiment.config import Config
 from dmtl.experiment.stages.data import GivenTasks
 from dmtl.tasks._cnn import CNN, LOSS_ROWS
-from dmtl.tasks.mlp import MLP
 from dmtl.tasks.torch import Torch
 
 __all__ = ["can_sample", "decide_evaluations"]
@@ -87,7 +87,8 @@ def _space_evaluations(plan: Plan, config: Config) -> tuple[int, int]:
     intervals = int(budget / full_cost) - 1
     wanted = min(_INTERVALS, config.rounds)
     sample = 0
-    if intervals < wanted and isinstance(plan.task, CNN | Torch | MLP) and can_sample(config):
+    is_neural = isinstance(plan.task, CNN | Torch) or is_instance_of(plan.task, "dmtl.tasks.mlp:MLP")
+    if intervals < wanted and is_neural and can_sample(config):
         # The end is scored on all rows, and so is the training loss with which it is compared.
         affordable = (budget - 2 * full_cost + other) / wanted
         size = max(bisect_right(range(1, all_rows), affordable, key=count_evaluated) // 100 * 100, _LEAST_SAMPLE)

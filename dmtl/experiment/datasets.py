@@ -33,7 +33,6 @@ from dmtl.data._repeats import count_repeats
 from dmtl.data._shared_rows import divide_together
 from dmtl.data.collective import ROWS, OwnRanks
 from dmtl.data.features import mapped
-from dmtl.data.poison import LabelFlip, reverse_counts
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import (
     Scale,
@@ -294,6 +293,8 @@ class Datasets:
         if rank in self.byzantine and (poison := self.byzantine[rank].poison):
             if (source := poison.source(rank, len(self.rows))) != rank:
                 data = with_training_rows(data, self._true_data(source))
+            from dmtl.data.poison import LabelFlip, reverse_counts  # Runs without poison need not load it.
+
             rng = stream(self.config.seed, Purpose.POISON, rank)
             if type(poison) is LabelFlip and (self.config.task or {}).get("name") in COUNT_LOSSES:
                 data = reverse_counts(data, poison.share, rng)

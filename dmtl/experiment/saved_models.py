@@ -23,7 +23,7 @@ import re
 from collections.abc import Mapping, Sequence
 from math import prod
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -32,12 +32,14 @@ from dmtl.core.errors import ResultsError
 from dmtl.core.types import Mat, Vec
 from dmtl.data._auto_features import is_dictionary, make_dictionary
 from dmtl.data._dictionary import GRID, Dictionary
-from dmtl.data._images.pixels import ImageFormat
 from dmtl.data.tables.schema import Schema
 from dmtl.experiment._stored_inference import OwnPosterior, Population, read_own, read_population
 from dmtl.formats.host_files import Place, members
 from dmtl.formats.numbers import NewerFormatError, checked
 from dmtl.formats.settings import completed
+
+if TYPE_CHECKING:
+    from dmtl.data._images.pixels import ImageFormat
 
 __all__ = ["Facts", "Model", "completed_model", "get_image_format", "read_model", "read_models", "unpacked_model"]
 
@@ -142,6 +144,8 @@ def get_image_format(facts: Facts) -> ImageFormat | None:
     is_cnn = facts.task.get("name") == "cnn"
     if not (facts.pixel_range or is_cnn):
         return None
+    from dmtl.data._images.pixels import ImageFormat  # Runs on tables need not load it.
+
     sides = re.findall(r"\d{1,6}", str(facts.task.get("shape", ""))) if is_cnn and not facts.mapping else []
     shape = facts.image_shape or tuple(map(int, sides))
     return ImageFormat(facts.columns, shape, facts.pixel_range or 1, facts.pixel_bounds)
