@@ -11,7 +11,7 @@ from dmtl._inputs.text import list_names
 from dmtl.core.types import Mask
 from dmtl.data._gaps import KnownValues
 from dmtl.data.pool import Pool
-from dmtl.data.scale import Scale, Statistics, deviation_ratios, divide_features
+from dmtl.data.scale import Scale, Statistics, bound_rounding, deviation_ratios, divide_features
 from dmtl.data.sparse import is_sparse
 
 __all__ = ["column_name", "warn_of_gaps", "warn_of_scales"]
@@ -66,7 +66,7 @@ def warn_of_scales(pool: Pool, tasks: Sequence[str], statistics: Sequence[Statis
 def _find_other_scales(pool: Pool, statistics: Sequence[Statistics], scale: Scale, block: slice) -> Mask:
     """Mark the features of a ``block`` that are on another scale than in most tasks, with a row for each task."""
     ratios = deviation_ratios(statistics, scale, block)
-    varies = np.array([rank.variance[block] > 0 for rank in statistics])
+    varies = np.array([np.sqrt(np.abs(rank.variance[block])) > bound_rounding(rank.mean[block]) for rank in statistics])
     ascending = np.sort(np.fmax(ratios, 1.0), axis=0)
     above_gap = np.where(ascending[1:] > _GAP * ascending[:-1], ascending[1:], np.inf).min(axis=0, initial=np.inf)
     is_large = (ratios > _TOO_LARGE) & (ratios >= above_gap)

@@ -146,3 +146,14 @@ def test_the_experiment_of_the_manual_beats_learning_alone():
 def test_the_function_run_points_to_simulate():
     with pytest.raises(TypeError, match=r"dmtl\.simulate\(graph, data="):
         dmtl.run(topology=GRAPH, **STATES)
+
+
+def test_rounding_of_a_sites_constant_is_not_taken_for_another_unit():
+    rng = np.random.default_rng(0)
+    site = np.repeat(range(5), 30)
+    x = rng.normal(size=150)
+    level = np.array([0.1, 0.7, 1.3, 2.9, 2.2])[site]
+    rounded = np.where(x > 0, level.astype(np.float32), level)
+    table = pd.DataFrame({"site": site, "x": x, "level": rounded, "y": x + rng.normal(size=150)})
+    result = dmtl.simulate("ring", data=table, target="y", task="site", algorithm="laplacian", rounds=5)
+    assert not [warning for warning in result.warnings if "another scale" in warning]

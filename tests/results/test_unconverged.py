@@ -41,7 +41,7 @@ def test_a_run_of_given_length_asks_for_rounds_before_it_blames_the_method(tmp_p
     run = ("run", "--data", "synthetic:rows=30,features=3", "--ranks", "4", "--algorithm", "diffusion:step_size=0.02")
     short = dmtl(*run, "--rounds", "15", "--out", "short").stderr
     assert "dmtl: the models have not converged" in short
-    assert "--algorithm" not in short
+    assert "--algorithm" not in short[short.index("mean test") :]  # The start of the run may name another method.
     long = dmtl(*run, "--rounds", "900", "--out", "long").stderr
     assert "not converged" not in long
     assert "--algorithm auto" in long
