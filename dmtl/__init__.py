@@ -14,7 +14,7 @@ from dmtl.core.lazy import lazy
 from dmtl.legacy.calls import with_former as _with_former
 from dmtl.legacy.paths import install as _install
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 if TYPE_CHECKING:
     from dmtl.api._fit import fit as fit

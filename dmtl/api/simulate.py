@@ -287,7 +287,7 @@ def simulate(
     task : str, optional
         The column of a frame or file that names the task of each row.
     **options
-        With `data`, further options of ``dmtl run``, such as ``drop=["date"]``, ``ranks=10``, ``partition="iid"`` or
+        With `data`, these `options` are those of ``dmtl run``, such as ``drop=["date"]``, ``partition="iid"`` or
         ``tune=True``. The run folder is temporary unless ``out`` names one.
 
     Returns
