@@ -31,7 +31,6 @@ from dmtl.core.task import Smooth
 from dmtl.core.types import Vec
 from dmtl.experiment.registry import find
 from dmtl.network.topology import Topology
-from dmtl.results.files import list_ranks, read_events
 from dmtl.screens.average import Average
 
 GRAPHS = ("ring", "4-regular")
@@ -236,16 +235,6 @@ def name_processor() -> str:
 def spread(ratios: Sequence[float], digits: int = 2) -> str:
     """Return median and range."""
     return f"{median(ratios):.{digits}f} ({min(ratios):.{digits}f}-{max(ratios):.{digits}f})"
-
-
-def final_error(folder: Path) -> float:
-    """Return the mean test error of the honest ranks at the end of a run; NaN if it has none."""
-    errors = []
-    for log in list_ranks(folder).values():
-        events = read_events(log)[0]
-        if events and not events[0].get("byzantine"):
-            errors += [event["test_error"] for event in events if "test_error" in event][-1:]
-    return float(np.mean(errors)) if errors else np.nan
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

@@ -60,7 +60,7 @@ def decide_personalising(settings: Settings, method: Method, situation: Situatio
 
 def _describe_small_move(config: Config, method: Method, situation: Situation) -> str:
     """Return a note if the last step will have no models of neighbours, unless it is the method's only defence."""
-    bound = method if situation.info.topology.directed else method._bind_to_graph(situation.info)
+    bound = situation.bind(method)
     if bound.exposure() or find_payload(bound, situation.info.topology) is not Payload.OTHER:
         return ""
     return (

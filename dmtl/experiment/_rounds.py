@@ -29,7 +29,7 @@ STEPS = 200
 SWEEPS = 60
 """How often an asynchronous form hears from its slowest and farthest rank by default; enough for about four digits."""
 TUNED = 5
-"""The factor by which tuning raises that limit, for each fold."""
+"""The factor by which tuning raises the limit on the rounds, for each fold."""
 
 
 def decide_rounds(settings: Settings, method: Method, screen: Screen, situation: Situation) -> Settings:
@@ -89,9 +89,8 @@ def _find_fixed_length(
     if isinstance(situation.data.task, CNN) and not config.tune:
         return FIXED, "the loss of a neural network keeps falling, so the run has a fixed length."
     if is_asynchronous(method) and not topology.directed:
-        return _rounds_without_waiting(
-            topology, conditions
-        ), f"each rank then has heard all others about {SWEEPS} times."
+        rounds = _rounds_without_waiting(topology, conditions)
+        return rounds, f"each rank then has heard all others about {SWEEPS} times."
     is_unsafe = expects_attack or config.compressor or topology.directed or unreliable(conditions, config)
     if config.asynchronous or (is_unsafe and method._sharing.has_messages):
         return FIXED, "ranks cannot vote on the end if messages may be false, inexact or missing."

@@ -105,11 +105,12 @@ class DefenceRules:
         """Return the screens that ``auto`` may stand for, beginning with the one that costs honest ranks least."""
         if self.is_blind:
             network = network._replace(byzantine={})
-        if not takes_screen(method, self.describe_graph(network)):
+        info = self.describe_graph(network)
+        if not takes_screen(method, info):
             return [{"name": "average"}]
         screen = self.choose_outright(config)
         if self.checks_payload:  # An anchor would add the first gradient to every later one.
-            bound = bind_screened(method, self.describe_graph(network))
+            bound = bind_screened(method, info)
             if config.personalise and find_payload(bound, network.topology) is not Payload.MODELS:
                 return [{"name": "median"}]
             if not screen and sends_unknown_vectors(bound, network.topology):
