@@ -48,8 +48,8 @@ METHODS = {
     "empirical-bayes": ("push", "forge:aim=pull", LEAD),
 }
 """Each method, with its screen after a slash, and the attacks that it meets."""
-LOCAL_MODELS = (("local:best=true", "own"), ("local", "common"))
-"""The method and the scale of each way to learn alone. The better on the test rows is the reference."""
+LOCAL_MODELS = (("local:best=true", "common"), ("local:best=true", "own"), ("local", "common"))
+"""The method and the scale of each way to learn alone. The best on the test rows is the reference."""
 LENGTHS = (2, 5, 10, 30)
 HEAD = ("seed", "method", "topology", "share", "attack", "rounds", "ratio", "before personalising")
 
