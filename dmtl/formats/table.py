@@ -35,7 +35,7 @@ __all__ = [
     "SETTINGS",
 ]
 
-FORMAT = 10
+FORMAT = 11
 """the format that this version writes"""
 FIRST_FORMAT_WITH_SAMPLES = 5
 """before it, a rank of a large mixed model kept its nearest tasks and no common sample"""
@@ -169,6 +169,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "algorithm empirical-bayes": {"hedged": False},
         **{f"task {name}": {"limited": False} for name in ("poisson", "negative-binomial")},
     },
+    11: {},
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""
 
@@ -188,5 +189,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
         "*.alone_log_gain",
         "*.alone_dof",
     ),
+    11: (),
 }
 """format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""
