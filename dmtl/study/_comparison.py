@@ -73,6 +73,7 @@ class Planned(NamedTuple):
 def outline_config(config: Config, **measured: Any) -> dict[str, dict[str, str]]:
     """Return the outline of a configuration. What was ``measured`` in the run replaces the setting of that name."""
     plain = msgspec.to_builtins(config) | measured
+    plain.pop("planning", None)  # It is a record of the planner, and no setting.
     outline: dict[str, dict[str, str]] = {_RUN: {}}
 
     def add_components(owner: str, key: str, components: Sequence[tuple[str, Mapping[str, Any]]]) -> None:
