@@ -9,9 +9,46 @@ import pytest
 pytestmark = pytest.mark.mpi
 
 WORKER = str(Path(__file__).with_name("worker_collectives.py"))
+COUNTING = """
+import os
+from dmtl.__main__ import main
+from dmtl.runtime.mpi.world import world
+
+everybody = world()
+from mpi4py import MPI
+
+def note(call, content):
+    with open(os.path.join(os.environ["SENT"], f"sent-{everybody.rank}"), "a") as file:
+        print(call, content.nbytes, file=file)
+
+class Counting(MPI.Intracomm):
+    def Allgather(self, content, table):
+        note("record", content)
+        super().Allgather(content, table)
+
+    def Allgatherv(self, content, table):
+        note("content", content)
+        super().Allgatherv(content, table)
+
+MPI.COMM_WORLD = Counting(everybody)
+main()
+"""
 
 
 @pytest.mark.parametrize("launcher", [(), ("--mca", "pml", "ob1", "--mca", "btl", "self,tcp")], ids=["shared", "tcp"])
 def test_every_rank_learns_what_it_must(mpirun, tmp_path, launcher):
     done = mpirun(4, WORKER, str(tmp_path / "done"), launcher=launcher)
     assert (tmp_path / "done").is_file(), done.stdout + done.stderr
+
+
+def test_a_rank_sends_all_others_little_more_than_its_means_and_variances(mpirun, tmp_path, monkeypatch):
+    monkeypatch.setenv("SENT", str(tmp_path))
+    features = 20
+    options = f"--data synthetic:rows=30,features={features} --standardise common --algorithm laplacian --rounds 2"
+    attack = "--topology complete --byzantine 1 --screen auto"
+    done = mpirun(4, "-c", COUNTING, "run", *options.split(), *attack.split(), "--out", str(tmp_path / "run"))
+    assert done.returncode == 0, done.stderr
+    calls = [line.split() for line in (tmp_path / "sent-3").read_text().splitlines()]
+    assert {size for call, size in calls if call == "record"} == {"16"}
+    statistics_bytes = 2 * features * 8
+    assert statistics_bytes < sum(int(size) for _, size in calls) < statistics_bytes + 512

@@ -16,9 +16,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
+import pytest
 from mpi4py import MPI
 
-from dmtl.core.errors import ConfigError, DivergedError
+from dmtl.core.errors import ConfigError, DivergedError, TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.runtime.mpi import collective, requests
 from dmtl.runtime.mpi.handshake import agree, gather_rounds
@@ -66,6 +67,29 @@ def gather_saved_rounds(comm) -> None:
     assert gather_rounds(comm, range(300, 300 - 100 * comm.rank, -1)) == [
         [*range(300, 300 - min(100 * rank, 256), -1)] for rank in range(4)
     ]
+    assert gather_rounds(comm, [[], [0], [-1, 4], [2**62]][comm.rank]) == [[], [0], [4], [2**62]]
+
+
+class Boasting(MPI.Intracomm):
+    """A communicator on which ranks 2 and 3 replace one number of their records."""
+
+    def Allgather(self, record, table) -> None:
+        if self.rank > 1:
+            record[self.index] = self.claim
+        super().Allgather(record, table)
+
+
+def refuse_claimed_lengths_before_allocating(comm) -> None:
+    """Two claims of 2**62 would have a negative sum in 64 bits."""
+    comm = Boasting(comm)
+    for comm.claim in (2**40, 2**62, 2**63 - 1):
+        comm.index = 1
+        with pytest.raises(ConfigError, match="the limit is 256 MiB"):
+            collective.MpiCollective(comm).exchange("scales", b"short")
+    for comm.claim in (257, 2**62, -1, -(2**63)):
+        comm.index = 0
+        with pytest.raises(TransportError, match=f"rank 2 announces {comm.claim} numbers, and 0 to 256"):
+            gather_rounds(comm, [1, 2])
 
 
 def agree_on_a_stop_round(comm) -> None:
@@ -217,6 +241,7 @@ def main() -> None:
         report_each_error_once,
         refuse_a_large_exchange_with_its_size,
         gather_saved_rounds,
+        refuse_claimed_lengths_before_allocating,
         agree_on_a_stop_round,
         leave_where_only_a_few_stop,
         wait_for_ranks_that_finish,

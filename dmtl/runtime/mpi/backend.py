@@ -28,12 +28,12 @@ import logging
 import os
 import signal
 import traceback
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from math import inf
 from pathlib import Path
 from time import monotonic
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -64,6 +64,8 @@ if TYPE_CHECKING:
     from dmtl.runtime.links.trace import Write
 
 __all__ = ["MpiBackend"]
+
+T = TypeVar("T")
 
 SOON = 0.1
 """Seconds from a signal until the state is saved without a vote."""
@@ -121,6 +123,17 @@ class MpiBackend(Connected):
         code, text, reason = agree(self.comm, identity, None if isinstance(error, ElsewhereError) else error, shape)
         if code:
             raise AgreedError(text.removeprefix("error: "), code, reason) from error
+
+    def together(self, work: Callable[[], T]) -> T:
+        """Return the result of ``work`` once it has succeeded in all processes, which compare errors only if any."""
+        results = list[T]()
+
+        def store_result() -> int:
+            results.append(work())
+            return 0
+
+        self.gather_results(store_result)
+        return results[0]
 
     def gather(self, numbers: Sequence[int]) -> list[list[int]]:
         """Return the ``numbers`` of each process."""

@@ -5,6 +5,7 @@ Theory of operation
 Before round 0 each rank catches its own errors and brings them here, in place of leaving: a rank that left alone would
 let the others wait for ever. All ranks exchange records of a fixed size with one Allgather, each decides from the same
 table, and so all continue or all leave with the same exit code. One rank prints for all that have the same error.
+These records are long, so ranks call ``agree`` only when a shorter exchange has shown an error or a difference.
 
 ``agree`` and ``gather_rounds`` are collective: every rank calls them in the same order, an error or not. They wait for
 the slowest rank; one that dies or hangs meanwhile is reported by ``shutdown.collective_setup``. Once the loop
@@ -14,16 +15,16 @@ has begun no such comparison takes place, and a rank knows of its neighbours onl
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
-from numpy.typing import NDArray
 
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.runtime._site_log import text_for_others
 from dmtl.runtime.backend import disagreement
 from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.mpi import departure
+from dmtl.runtime.mpi.collective import gather_contents, gather_records
 
 if TYPE_CHECKING:
     from mpi4py import MPI
@@ -33,8 +34,8 @@ __all__ = ["Agreement", "agree", "gather_rounds"]
 _DIGEST = 64
 _RECORD = 1024
 _ROUNDS = 256
-_NONE = -1
 _LEFT = -2
+_SAME = "Start all ranks with the same command and the same version of dmtl."
 
 
 class Agreement(NamedTuple):
@@ -73,41 +74,54 @@ def agree(comm: MPI.Intracomm, digest: str, error: DmtlError | None, shape: tupl
 def gather_rounds(comm: MPI.Intracomm, rounds: Sequence[int] | None) -> list[list[int]]:
     """Return every rank's ``rounds``, the first 256 of each; collective over ``comm``.
 
-    None says that this rank has left. The others then raise TransportError.
+    None says that this rank has left. The others then raise TransportError, as all do if a rank claims more numbers.
+    The first number travels with the count, so that a single one needs no second call.
     """
-    mine = np.full(_ROUNDS, _NONE, np.int64)
-    own_rounds = [_LEFT] if rounds is None else rounds[:_ROUNDS]
-    mine[: len(own_rounds)] = own_rounds
-    table = np.empty((comm.size, _ROUNDS), np.int64)
-    _allgather(comm, mine, table)
-    if rounds is not None and len(left := np.flatnonzero(table[:, 0] == _LEFT)):
+    from mpi4py import MPI
+
+    if rounds is None:
+        gather_records(comm, _LEFT, 0)
+        return []
+    own_rounds = np.array(rounds[:_ROUNDS], np.int64)
+    try:
+        counts, first_rounds = gather_records(comm, len(own_rounds), own_rounds[0] if len(own_rounds) else 0)
+    except MPI.Exception as error:  # This is the first call of a user's own loop, and earlier releases pad it.
+        if error.Get_error_class() != MPI.ERR_TRUNCATE:
+            raise
+        raise TransportError(f"another rank sends a longer record than rank {comm.rank} expects. {_SAME}") from None
+    if left := [rank for rank, count in enumerate(counts) if count == _LEFT]:
         departure.seen.set()
         raise TransportError(
             f"{name_ranks(left[:8])} left before round 0, by an exception or sys.exit. "
             "A network begins with all its ranks."
         )
-    return [row[row >= 0].tolist() for row in table]
+    for rank, count in enumerate(counts):
+        if not 0 <= count <= _ROUNDS:
+            raise TransportError(f"rank {rank} announces {count} numbers, and 0 to {_ROUNDS} are allowed. {_SAME}")
+    lengths = [max(count - 1, 0) * own_rounds.itemsize for count in counts]
+    remainders = gather_contents(comm, own_rounds[1:].tobytes(), lengths)
+    rows = (
+        [first, *np.frombuffer(remainder, np.int64).tolist()] if count else []
+        for count, first, remainder in zip(counts, first_rounds, remainders, strict=True)
+    )
+    return [[number for number in row if number >= 0] for row in rows]
 
 
 def _gather(
     comm: MPI.Intracomm, digest: str, error: DmtlError | None, shape: tuple[int, int]
 ) -> list[tuple[int, str, str]]:
     """Return (exit code, digest, error message or shape) of every rank."""
+    from dmtl.runtime.mpi.shutdown import collective_setup  # This loads MPI.
+
     # Plain bytes and no pickles: a rank with another version of dmtl must be able to read them.
     message = text_for_others(error, comm.rank) if error else f"{shape[0]} {shape[1]}"
     text = message.encode(errors="replace")[: _RECORD - _DIGEST - 1]
     mine = bytes([error.exit_code if error else 0]) + digest.encode().ljust(_DIGEST) + text
     send = np.frombuffer(mine.ljust(_RECORD, b"\0"), dtype=np.uint8)
     receive = np.empty((comm.size, _RECORD), dtype=np.uint8)
-    _allgather(comm, send, receive)
+    with collective_setup(comm):
+        comm.Allgather(send, receive)
     rows = [row.tobytes() for row in receive]
     end = 1 + _DIGEST
     # A message that was cut may end inside a character.
     return [(row[0], row[1:end].decode().strip(), row[end:].rstrip(b"\0").decode(errors="replace")) for row in rows]
-
-
-def _allgather(comm: MPI.Intracomm, mine: NDArray[Any], table: NDArray[Any]) -> None:
-    from dmtl.runtime.mpi.shutdown import collective_setup  # This loads MPI.
-
-    with collective_setup(comm):
-        comm.Allgather(mine, table)
