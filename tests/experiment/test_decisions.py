@@ -9,7 +9,9 @@ import pytest
 from dmtl import Config, plan
 from dmtl.algorithms import Laplacian
 from dmtl.cli.check import examine
+from dmtl.experiment._decisions import Settings
 from dmtl.experiment.config import digest, load, to_toml
+from dmtl.experiment.termination import FIXED
 from dmtl.results._advice import advise_on_loss
 
 RUN = {"ranks": 6, "topology": "complete"}
@@ -25,11 +27,19 @@ def list_overruled(run):
 
 @pytest.mark.parametrize("method", ["laplacian", "pdmm", "trace-norm", "auto", "resilient-mtl", "local"])
 @pytest.mark.parametrize("options", [{}, {"screen": "auto", "byzantine": 1}])
-def test_each_changed_setting_has_one_record_and_the_request_stays(method, options):
+def test_each_changed_setting_has_one_record_and_the_request_stays(method, options, monkeypatch):
+    revised = set()
+    decide = Settings.decide
+
+    def watch_decision(settings, setting, *arguments):
+        revised.update(earlier.setting for earlier in settings.decisions if earlier.setting == setting)
+        return decide(settings, setting, *arguments)
+
+    monkeypatch.setattr(Settings, "decide", watch_decision)
     run = make_plan(algorithm=method, **options)
+    assert revised <= {"rounds"}  # Only the length is estimated first, and revised once the tasks have been built.
     assert run.request == load(RUN | options | {"algorithm": method})
     values = {decision.setting: decision.value for decision in run.decisions}
-    assert len(values) == len(run.decisions)
     for key in ("personalise", "held_out", "rounds", "stop", "eval_every", "standardise", "targets", "screen"):
         assert getattr(run.config, key) == values.get(key, getattr(run.request, key))
     assert not list_overruled(run)
@@ -114,6 +124,12 @@ def test_a_method_without_a_defence_gets_the_last_step_even_for_equal_tasks(meth
     settings = {"data": "digits", "partition": "iid", "screen": "auto"}
     assert make_plan(algorithm=method, **settings).config.personalise
     assert not make_plan(algorithm="diffusion", **settings).config.personalise
+
+
+@pytest.mark.parametrize("method", ["pmtl", "frank-wolfe"])
+def test_a_run_whose_stopping_criterion_gave_way_to_the_last_step_has_a_fixed_length(method):
+    run = make_plan(algorithm=method, screen="auto", stop="gap=1e-3")
+    assert (run.config.stop, run.config.rounds, run.config.personalise) == ("", FIXED, True)
 
 
 def test_a_run_whose_loss_has_no_screened_form_is_not_advised_what_it_has_tried():
