@@ -2,6 +2,9 @@
 
 The request never changes. Each choice of the planner goes through ``Settings.decide``, which records it and turns it
 into a warning if it overrules the user. Notes, ``dmtl check`` and the footnotes of studies are made of these records.
+
+A run stores the decided values as its settings, where they count as stated when it is planned again. What these values
+do not show is stored beside them, in ``Config.planning``, so that nothing has to be inferred from them.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from dmtl.core.types import Method
 from dmtl.experiment.config import Config, is_stated
 from dmtl.experiment.specs import Given, make
 
-__all__ = ["Decision", "Notice", "Settings", "list_sentences"]
+__all__ = ["Decision", "Notice", "Settings", "has_auto_screen", "list_sentences", "name_method_and_screen"]
 
 M = TypeVar("M", bound=Method)
 
@@ -84,6 +87,16 @@ class Settings(NamedTuple):
         # Neither an object nor a value without its key tells which settings the user has named.
         field = getattr(method, "__dataclass_fields__", {}).get(name)
         return None if field is None or value == field.default else value
+
+
+def has_auto_screen(request: Config) -> bool:
+    """Return whether ``--screen auto`` is to choose the screen, or has chosen it when these settings were planned."""
+    return request.screen[-1] == {"name": "auto"} or request.planning.auto_defence == name_method_and_screen(request)
+
+
+def name_method_and_screen(config: Config) -> tuple[str, str]:
+    """Return the value of ``Planning.auto_defence`` for a run whose screen ``auto`` has chosen."""
+    return config.algorithm["name"], config.screen[-1]["name"]
 
 
 def list_sentences(decisions: Iterable[Decision], *notices: Notice) -> tuple[str, ...]:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+import msgspec
 
 from dmtl.core._decision import Notice
 from dmtl.core._needs import Payload
-from dmtl.core.errors import CompatibilityError, ConfigError
+from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Method, Needs
 from dmtl.experiment._decisions import Settings
@@ -16,15 +15,12 @@ from dmtl.experiment._defence.budget import bind_screened
 from dmtl.experiment._defence.payload import find_payload
 from dmtl.experiment._situation import Situation
 from dmtl.experiment.config import Config
-from dmtl.experiment.registry import BUILTIN
-from dmtl.experiment.specs import NESTED_KINDS, make
-from dmtl.experiment.specs import settings as list_settings
 from dmtl.experiment.termination import certifies
 
-__all__ = ["can_advise", "decide_personalising"]
+__all__ = ["LOSSES", "can_personalise", "decide_personalising", "list_method_obstacles"]
 
 _NOTE = "--screen auto personalises each task's model at the end; --no-personalise turns that off."
-_LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
+LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
 _MOST_FEATURES = 4000
 _MOST_FEATURES_UNASKED = 1000
 """The last step decomposes a matrix of all pairs of features, which beyond this can take longer than the rounds."""
@@ -73,15 +69,16 @@ def _find_obstacle(config: Config, method: Method, situation: Situation) -> str:
     """Return a clause that says why a run cannot personalise, or an empty string."""
     tasks = situation.tasks
     features = situation.features
-    is_linear = (config.task or {}).get("name") in _LOSSES
+    is_linear = (config.task or {}).get("name") in LOSSES
     if tasks:
-        rows = [task._observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks]
-        is_linear = all(rows)
-        features = rows[0].x.shape[1] if rows[0] else 0
+        rows = (task._observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks)
+        first_rows = next(rows)
+        is_linear = bool(first_rows) and all(rows)
+        features = first_rows.x.shape[1] if first_rows else 0
     most_features = _MOST_FEATURES if config.personalise else _MOST_FEATURES_UNASKED
     obstacles = {
-        f"needs one of the losses {', '.join(_LOSSES)}, and these tasks have another": not is_linear,
-        **_list_obstacles(method, config.algorithm["name"]),
+        f"needs one of the losses {', '.join(LOSSES)}, and these tasks have another": not is_linear,
+        **list_method_obstacles(method, config.algorithm["name"]),
         "needs all rows at once, and --stream shows only the newest": config.stream,
         "needs whole models, and --private withholds layers": config.private,
         f"would replace the models that --stop {config.stop} certifies": certifies(config.stop),
@@ -90,24 +87,12 @@ def _find_obstacle(config: Config, method: Method, situation: Situation) -> str:
     return next((text for text, is_present in obstacles.items() if is_present), "")
 
 
-def can_advise(stored: Mapping[str, Any]) -> bool:
-    """Return whether a run with these stored settings has not personalised, and could. No user's code is loaded."""
-    has_obstacle = any(map(stored.get, ("personalise", "stream", "private"))) or certifies(stored.get("stop", ""))
-    if has_obstacle or (stored.get("task") or {}).get("name") not in _LOSSES:
-        return False
-    algorithm = stored.get("algorithm", {})
-    name = algorithm.get("name", "")
-    if name not in BUILTIN["algorithm"]:
-        return not algorithm.get("screened")  # It may be a subclass of a screened penalty.
-    types = list_settings("algorithm", name)
-    try:  # A penalty may be the user's own.
-        method = make("algorithm", {key: one for key, one in algorithm.items() if types.get(key) not in NESTED_KINDS})
-    except ConfigError:
-        return False
-    return not any(_list_obstacles(method, name).values())
+def can_personalise(config: Config, method: Method, situation: Situation) -> bool:
+    """Return whether a run could have ``--personalise``, at least without its stopping criterion."""
+    return not _find_obstacle(msgspec.structs.replace(config, personalise=True, stop=""), method, situation)
 
 
-def _list_obstacles(method: Method, name: str) -> dict[str, bool]:
+def list_method_obstacles(method: Method, name: str) -> dict[str, bool]:
     """Return each reason why a method may rule out personalising, and whether this one does."""
     return {
         f"needs messages of neighbours, and {name!r} sends none": not method._sharing.has_messages,

@@ -12,12 +12,13 @@ from dmtl.algorithms.common.solvers import is_accelerated, is_asynchronous
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._needs import Sharing
 from dmtl.core.types import Method, Needs, Screen
-from dmtl.experiment._checked_run import Plan, choose_rounds, count_tuning_rounds, settings_of, with_settings
+from dmtl.experiment._checked_run import Plan, choose_rounds, count_tuning_rounds, settings_of, vary, with_settings
 from dmtl.experiment._decisions import Settings
 from dmtl.experiment._situation import Situation
 from dmtl.experiment.config import Config
 from dmtl.experiment.stages.method import describe_unfinished
 from dmtl.experiment.termination import DEFAULT, FAST, FIXED, HINGE, MOST, unreliable
+from dmtl.legacy._unrecorded_plans import may_come_from_auto
 from dmtl.network.conditions import TICK, Conditions
 from dmtl.network.topology import Topology
 from dmtl.tasks._cnn import CNN
@@ -37,9 +38,10 @@ def decide_rounds(settings: Settings, method: Method, screen: Screen, situation:
     config = settings.config
     network = situation.network
     has_lost_stop = bool(settings.request.stop) and not config.stop  # It has given way to a defence.
-    expects_attack = bool(network.byzantine) or has_lost_stop or _has_fixed_length(settings.request, screen, situation)
+    expects_attack = bool(network.byzantine) or has_lost_stop or _distrusts_votes(settings.request, screen, situation)
     if config.rounds:
-        tests_convergence = config.tune and (not expects_attack or method._sharing is Sharing.NOTHING)
+        can_vote = not expects_attack or method._sharing is Sharing.NOTHING
+        tests_convergence = config.tune and can_vote and not config.planning.has_fixed_length
         return _decide_stop(settings, method) if tests_convergence else settings
     if config.stream:
         rounds = max(1, ceil(situation.data.longest / config.stream))
@@ -66,9 +68,11 @@ def agree_on_rounds(plan: Plan, situation: Situation) -> Plan:
     """Let the ranks lengthen an attacked run that has no end of its own, and mark its last third. It is collective."""
     settings = settings_of(plan)
     config = plan.config
+    if settings.request.rounds == config.planning.chosen_rounds > 0 and not config.stop:
+        return vary(plan, last_third=config.planning.last_third)
     if settings.request.rounds or config.stream or config.stop or _get_own_rounds(plan.method):
         return plan
-    is_fixed = _has_fixed_length(settings.request, plan.screen, situation)
+    is_fixed = _distrusts_votes(settings.request, plan.screen, situation)
     tuning_rounds, training_rounds = (count_tuning_rounds(plan), config.rounds) if is_fixed else choose_rounds(plan)
     if tuning_rounds + training_rounds != config.rounds:
         reason = "the ranks agree on the length beforehand, from the steps that they need to converge alone."
@@ -110,18 +114,16 @@ def _get_own_rounds(method: Method) -> int:
     return method.planned_rounds or method._default_rounds
 
 
-def _has_fixed_length(config: Config, screen: Screen, situation: Situation) -> bool:
+def _distrusts_votes(config: Config, screen: Screen, situation: Situation) -> bool:
     """Return whether ``auto`` has chosen a ``screen``, and the run gets a number of rounds that no message can change.
 
     A screened run need not settle, and where ranks may lie they cannot vote on its end.
     """
     if not config.tune:
         return situation.hides_attackers and not screen.linear
-    # A stored run no longer says 'auto', so it is known by its anchor and by the settings that a plan fills in.
-    is_planned = bool(config.rounds and config.tune_folds and config.eval_every)
     has_anchor = screen.anchored or screen._starts_alone
-    may_be_auto = has_anchor and (situation.hides_attackers or is_planned)
-    return may_be_auto and situation.rules.fixes_tuned_length and config.agreement == "robust"
+    is_auto = situation.hides_attackers or may_come_from_auto(config)
+    return has_anchor and is_auto and situation.rules.fixes_tuned_length and config.agreement == "robust"
 
 
 def _rounds_without_waiting(topology: Topology, conditions: Conditions) -> int:

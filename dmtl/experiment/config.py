@@ -13,7 +13,7 @@ import msgspec
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.experiment._defence.byzantine_count import is_name
 from dmtl.experiment._translation import translate_components
-from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine, overridden, read_file, spelled
+from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine, mark_stated, overridden, read_file, spelled
 from dmtl.experiment.specs import LARGEST, Spec
 from dmtl.formats.settings import UNSTORED, completed, format_of, is_dump, numbered, without_additions
 from dmtl.formats.table import FORMAT
@@ -24,6 +24,7 @@ __all__ = [
     "OPEN_END",
     "ByzantineGroup",
     "Config",
+    "Planning",
     "combine",
     "digest",
     "identity",
@@ -41,9 +42,9 @@ _SPELLED = (*SPEC_KEYS, "screen", "byzantine")
 _HOUSEKEEPING = (
     *("name", "out", "overwrite", "transport", "ranks", "trace", "force", "place", "timeline", "twin", "baseline"),
     *("checkpoint_every", "on_failure", "patience", "stall_warn", "slow", "pace", "format", "interface", "returns"),
-    "curve_rows",
+    *("curve_rows", "planning"),
 )
-"""The settings that change no result, and so are not part of a run's identity."""
+"""The settings that change no result of a planned run, and so are not part of its identity."""
 _TIMING = ("transport", "slow", "pace", "max_age")
 """The settings that change results only if ranks are asynchronous."""
 _MOST = {"seed": 2**63 - 1, "ranks": MOST_RANKS}
@@ -73,7 +74,28 @@ class ByzantineGroup(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     """What falsifies their training data. With None, they train on the true data."""
 
 
-class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True, dict=True):
+class Planning(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True, omit_defaults=True):
+    """What the values of the settings do not show: who has chosen them, and what the planner has found.
+
+    A planned configuration has a value for every setting, and this record lets it plan the same run again. A user may
+    change its settings afterwards, so an entry that is true only for certain values names them.
+    """
+
+    stated_defaults: tuple[str, ...] = ()
+    """The settings that the user has given their default value, which the planner would otherwise be free to change."""
+    auto_defence: tuple[str, ...] = ()
+    """The names of the method and of the screen that ``--screen auto`` has chosen for it."""
+    has_fixed_length: bool = False
+    """Whether a run with ``--tune`` was left without the stopping criterion that its stated rounds would give it."""
+    chosen_rounds: int = 0
+    """The number of rounds, if the planner has chosen it for a run without a stopping criterion."""
+    last_third: int = 0
+    """The round from which the losses should have converged in a run of that length."""
+    can_personalise: bool = False
+    """Whether the method and the tasks allow ``--personalise``."""
+
+
+class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
     """The settings of one run. They correspond to the options of ``dmtl run`` and the keys of its TOML files.
 
     A *component* is given as a string (``"diffusion:step_size=0.1"``), a dictionary (``{"name": "diffusion",
@@ -235,6 +257,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         Whether ranks follow the tasks or the nodes, if a graph names the tasks in another order than the data.
         ``"auto"`` means the tasks, unless a setting refers to ranks by number. With ``"former"``, as up to release
         0.9.0, the order of the nodes also changes the test rows and the drawn attackers.
+    planning : dict, optional
+        A record that dmtl fills in, so that stored settings plan the same run again. It holds the decisions that the
+        other settings do not show, such as that ``"auto"`` has chosen the screen.
 
     Raises
     ------
@@ -313,8 +338,10 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     curve_rows: int = 0
     strict_scales: bool = True
     rank_order: Literal["auto", "tasks", "nodes", "former"] = "auto"
+    planning: Planning = Planning()
 
     def __post_init__(self) -> None:
+        msgspec.structs.force_setattr(self, "planning", _convert(self.planning, Planning, "planning"))
         components = translate_components({key: spelled(key, getattr(self, key)) for key in _SPELLED})
         for key in _SPELLED:
             value = components[key]
@@ -357,7 +384,8 @@ def true_format(config: Config) -> int:
 def load(raw: Mapping[str, Any]) -> Config:
     """Validate settings given in any form that the module ``settings`` accepts. Raises ConfigError for a mistake."""
     plain = overridden({}, numbered(raw))
-    stated_keys = frozenset(() if is_dump(plain) else plain)
+    if not is_dump(plain):
+        plain = mark_stated(plain, plain)
     for key in plain:
         if key not in Config.__struct_fields__:
             raise unknown("setting", key, Config.__struct_fields__)
@@ -370,14 +398,12 @@ def load(raw: Mapping[str, Any]) -> Config:
         plain |= UNSTORED  # The result then equals a Config that was created directly.
     # Components bypass the conversion, which would copy their specs and so lose the objects that these refer to.
     components = {key: plain.pop(key) for key in _SPELLED if key in plain}
-    config = Config(**msgspec.structs.asdict(_convert(plain, Config, "")) | components)
-    vars(config)["stated_keys"] = stated_keys  # It is no field, because it is neither stored nor compared.
-    return config
+    return Config(**msgspec.structs.asdict(_convert(plain, Config, "")) | components)
 
 
 def is_stated(config: Config, key: str) -> bool:
-    """Return whether the user has stated a setting: ``load`` was given its key, or it differs from its default."""
-    return key in vars(config).get("stated_keys", ()) or getattr(config, key) != getattr(_make_default(), key)
+    """Return whether the user has stated a setting: it differs from its default, or is recorded as a stated default."""
+    return key in config.planning.stated_defaults or getattr(config, key) != getattr(_make_default(), key)
 
 
 @cache
@@ -385,7 +411,7 @@ def _make_default() -> Config:
     return Config()
 
 
-def _convert(plain: Mapping[str, Any], kind: type[S], where: str) -> S:
+def _convert(plain: object, kind: type[S], where: str) -> S:
     """Convert settings to a struct, turning a validation error into a ConfigError that begins with ``where``."""
     try:
         return msgspec.convert(plain, kind, strict=False)
@@ -409,6 +435,8 @@ def to_toml(config: Config) -> str:
     import tomli_w
 
     plain = {"format": FORMAT} | msgspec.to_builtins(config) | {"format": FORMAT}  # The format is the first line.
+    if not plain["planning"]:
+        del plain["planning"]
     return tomli_w.dumps({key: _without_none(value) for key, value in plain.items() if value is not None})
 
 

@@ -25,8 +25,8 @@ from dmtl.core.task import Task, as_task
 from dmtl.core.types import Method
 from dmtl.data.collective import Collective
 from dmtl.data.partition import MoreTasksError
-from dmtl.experiment._checked_run import Plan, vary
-from dmtl.experiment._decisions import Settings, list_sentences
+from dmtl.experiment._checked_run import Plan, settings_of, vary, with_settings
+from dmtl.experiment._decisions import Settings, has_auto_screen, list_sentences, name_method_and_screen
 from dmtl.experiment._defence.auto_screen import (
     DefenceRules,
 )
@@ -37,13 +37,13 @@ from dmtl.experiment._evaluations import decide_evaluations
 from dmtl.experiment._images import decide_step_size
 from dmtl.experiment._inferences import decide_attack, list_explanations
 from dmtl.experiment._own_components import explain_knowledge
-from dmtl.experiment._personalising import decide_personalising
+from dmtl.experiment._personalising import can_personalise, decide_personalising
 from dmtl.experiment._planners import find_planner
 from dmtl.experiment._rounds import agree_on_rounds, decide_rounds
 from dmtl.experiment._scales import decide_scales
 from dmtl.experiment._situation import Situation
 from dmtl.experiment._task_level import warn_of_task_level_columns
-from dmtl.experiment.config import Config, true_format
+from dmtl.experiment.config import Config, Planning, true_format
 from dmtl.experiment.solvers import count_batches, decide_solver
 from dmtl.experiment.specs import Spec, describe, describe_screen, explicit, make, make_screen
 from dmtl.experiment.stages._preparation import prepare
@@ -170,6 +170,7 @@ def _make_plan(
 
     run = agree_on_rounds(run, situation)
     run = decide_evaluations(run)
+    run = _record_planning(run, request, situation)
     return _add_messages(run, request, situation)
 
 
@@ -224,6 +225,20 @@ def _complete_plan(situation: Situation, method: Method, settings: Settings) -> 
         apart=data.local_rows_only,
         own=data.own,
     )
+
+
+def _record_planning(run: Plan, request: Config, situation: Situation) -> Plan:
+    """Return the plan with a configuration that also holds the decisions which its values do not show."""
+    config = run.config
+    planning = Planning(
+        stated_defaults=request.planning.stated_defaults,
+        auto_defence=name_method_and_screen(config) if has_auto_screen(request) else (),
+        has_fixed_length=bool(config.tune and not config.stop),
+        chosen_rounds=config.rounds if run.last_third else 0,
+        last_third=run.last_third,
+        can_personalise=can_personalise(config, run.method, situation),
+    )
+    return with_settings(run, settings_of(run).spell_out(planning=planning))
 
 
 def _add_messages(run: Plan, request: Config, situation: Situation) -> Plan:

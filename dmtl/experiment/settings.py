@@ -19,7 +19,7 @@ import re
 import sys
 import tomllib
 import zlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -35,12 +35,22 @@ from dmtl.experiment._defence.byzantine_count import parse_count
 from dmtl.experiment.registry import BUILTIN, names
 from dmtl.experiment.specs import Given, Spec, describe, parse, parse_chain
 from dmtl.experiment.user_code import BASES, as_component
-from dmtl.formats.settings import numbered
+from dmtl.formats.settings import is_dump, numbered
 from dmtl.network.generators.given import GivenGraph
 from dmtl.network.weights import as_text
 from dmtl.screens.piped import Piped
 
-__all__ = ["DEFAULTS", "SPEC_KEYS", "combine", "gathered", "overridden", "read_file", "spelled", "to_spec"]
+__all__ = [
+    "DEFAULTS",
+    "SPEC_KEYS",
+    "combine",
+    "gathered",
+    "mark_stated",
+    "overridden",
+    "read_file",
+    "spelled",
+    "to_spec",
+]
 
 SPEC_KEYS = ("data", "shift", "features", "task", "partition", "topology", "time_varying", "algorithm", "compressor")
 """The settings whose value is one component."""
@@ -52,6 +62,8 @@ _FLAGS = {"compress": "compressor", "split": "splits"}
 """The settings of those command-line options whose name differs."""
 _IMAGE_SETS = ("images", "mnist", "fashion-mnist", "cifar10", "cifar100")
 """The data sources that give way to a folder of the same name with the user's tables."""
+_STATED_AS_ZERO = ("held_out", "curve_rows")
+"""The settings whose default 0 leaves the choice to the planner, whereas a stated 0 asks for none of these rows."""
 _FAULTS = ("attack", "poison")
 _COUNT = re.compile(r"[-+.\d\s]*|[-+.,\d\s%]*@.*|.*%\s*")
 """A text that is meant as a number or share of Byzantine ranks, perhaps with a mistake, and not as names."""
@@ -87,6 +99,7 @@ def read_file(path: str) -> dict[str, Any]:
 def combine(file: Mapping[str, Any], flags: Mapping[str, Any], assignments: Sequence[str] = ()) -> dict[str, Any]:
     """Return the settings of a file, overridden by flags, and both by ``key.key=value`` assignments."""
     raw = overridden(overridden({}, file), flags)
+    changed_keys = [str(key).replace("-", "_") for key in flags]
     for text in assignments:
         path, equals, value = text.partition("=")
         if not equals:
@@ -95,7 +108,22 @@ def combine(file: Mapping[str, Any], flags: Mapping[str, Any], assignments: Sequ
         NESTING.check(f"--set {keys[0]}", len(keys))
         check_nesting(f"--set {keys[0]}", value)
         _assign(raw, keys, _parse_value(value.strip()))
-    return raw
+        changed_keys.append(keys[0])
+    # A file that dmtl has written names every setting, so the result no longer shows which of them were changed.
+    return mark_stated(raw, changed_keys) if is_dump(raw) and not is_dump(flags) else raw
+
+
+def mark_stated(raw: Mapping[str, Any], stated_keys: Collection[str]) -> dict[str, Any]:
+    """Return settings whose table ``planning`` records those of the stated keys that have their default value."""
+    zeros = [key for key in _STATED_AS_ZERO if key in stated_keys and _is_zero(raw[key])]
+    planning = raw.get("planning", {})
+    if isinstance(planning, msgspec.Struct):
+        planning = msgspec.to_builtins(planning)
+    recorded = planning.get("stated_defaults", ()) if isinstance(planning, Mapping) else None
+    if not (zeros and isinstance(recorded, list | tuple)):  # ``config.load`` refuses a malformed table.
+        return dict(raw)
+    stated_defaults = [*recorded, *(key for key in zeros if key not in recorded)]
+    return {**raw, "planning": {**planning, "stated_defaults": stated_defaults}}
 
 
 def overridden(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
@@ -177,6 +205,14 @@ def _check_depth(setting: str, value: Any) -> None:
         depth += 1
         NESTING.check(setting, depth)
         level = [item for each in containers.values() for item in (each.values() if isinstance(each, dict) else each)]
+
+
+def _is_zero(value: Any) -> bool:
+    """Return whether a value is the number 0, or a text that ``config.load`` reads as that number."""
+    try:
+        return float(value) == 0
+    except (TypeError, ValueError, OverflowError):
+        return False
 
 
 def _is_none(value: Any) -> bool:

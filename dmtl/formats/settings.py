@@ -14,13 +14,25 @@ from typing import Any
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT, SETTINGS
 
-__all__ = ["UNSTORED", "completed", "format_of", "is_dump", "map_specs", "numbered", "resumed", "without_additions"]
+__all__ = [
+    "FIRST_FORMAT_WITH_PLANNING",
+    "UNSTORED",
+    "completed",
+    "format_of",
+    "is_dump",
+    "map_specs",
+    "numbered",
+    "resumed",
+    "without_additions",
+]
 
 Change = Callable[[str, dict[str, Any]], dict[str, Any]]
 """kind and spec of a component -> its new spec"""
 
 DIGESTS = 2
 """the format whose settings are in every digest"""
+FIRST_FORMAT_WITH_PLANNING = 11
+"""Before it, stored settings had no table ``planning``."""
 UNSTORED = {"format": 3, "preprocessing": "robust"}
 """The mark of new settings. ``Config.format`` keeps its released default 3, but no run of format 3 has this pair."""
 _KINDS = {
@@ -80,7 +92,8 @@ def resumed(stored: Mapping[str, Any], before: Mapping[str, Any], now: Mapping[s
     ``before`` are the same in today's terms, and ``now`` those of the resumed run. Only what the user has changed, such
     as the number of rounds, is written, so the file keeps its format.
     """
-    changed = {key: value for key, value in now.items() if value != before[key] and key not in (*_SPEC_KEYS, "out")}
+    unwritten = (*_SPEC_KEYS, "out", "planning")
+    changed = {key: value for key, value in now.items() if value != before[key] and key not in unwritten}
     return {**numbered(stored), **changed} if changed else None
 
 

@@ -9,6 +9,7 @@ a command. ``core/`` imports none of them, and a round of present components run
 ``paths`` and ``drivers``: import paths. ``_names``: contents of modules. ``members`` and ``nodes``: members of classes.
 ``components`` and ``tasks``: abilities that a class has by the names of its members. ``calls``: arguments of functions.
 ``keys``: JSON output. ``commands``: flags. ``_defence_rules``: the earlier choices of ``--screen auto``.
+``_unrecorded_plans``: what the stored settings of earlier formats do not say about their plan.
 
 ``import dmtl`` loads this module, ``paths``, ``_names``, ``members`` and ``calls``, so they import heavy modules
 inside functions.

@@ -5,8 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from dmtl.experiment._personalising import can_advise
+import msgspec
+
+from dmtl.experiment.config import Planning
 from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_variant
+from dmtl.experiment.termination import certifies
+from dmtl.formats.settings import FIRST_FORMAT_WITH_PLANNING, format_of
+from dmtl.legacy._unrecorded_plans import could_personalise
 from dmtl.results.baseline import LINEAR_LOSSES
 
 __all__ = ["advise_on_loss", "advise_on_one_model"]
@@ -52,21 +57,35 @@ def _suits_empirical_bayes(config: Mapping[str, Any]) -> bool:
 def _advise_on_method(config: Mapping[str, Any], is_attacked: bool, is_screened: bool) -> str:
     algorithm = config.get("algorithm", {})
     method = algorithm.get("name")
+    planning = _read_planning(config)
+    can_add_last_step = planning.can_personalise and not config.get("personalise")
+    advises_last_step = can_add_last_step and not certifies(config.get("stop", ""))
     if is_attacked and not is_screened and method != "local":
         if method in DEFENDED_RELATIVES:
             return f"Try --algorithm {DEFENDED_RELATIVES[method]} --screen auto."
         # A screened variant needs what the last step needs, and a run that could not have the variant got that step.
-        lacks_variant = is_variant({"name": method, "screened": True}) and not can_advise({**config, "stop": ""})
-        return "Try --algorithm laplacian --screen auto." if lacks_variant else "Try --screen auto."
+        lacks_variant = is_variant({"name": method, "screened": True}) and not can_add_last_step
+        is_futile = lacks_variant or planning.auto_defence
+        return "Try --algorithm laplacian --screen auto." if is_futile else "Try --screen auto."
     reason = f"{_describe_common_model(method, config.get('data', {}))}. " if method in _ONE_MODEL else ""
-    if is_attacked and can_advise(config):
+    if is_attacked and advises_last_step:
         return f"{reason}Try --personalise."
     if is_attacked:  # Most attacks have no way to act on 'auto', so that it would not answer the user's question.
         return f"{reason}Try --algorithm laplacian." if reason else ""
     is_tried = algorithm.get("threshold") == 0 if method == "dsml" else config.get("tune")
     remedy = f"{_REMEDIES[method]}, or " if method in _REMEDIES and not is_tried else ""
-    option = " or --personalise" if can_advise(config) else ""
+    option = " or --personalise" if advises_last_step else ""
     return f"{reason}Try {remedy}--algorithm auto{option}."
+
+
+def _read_planning(config: Mapping[str, Any]) -> Planning:
+    """Return the planner's record in stored settings, or an empty one if it is malformed."""
+    if format_of(config) < FIRST_FORMAT_WITH_PLANNING:
+        return Planning(can_personalise=could_personalise(config))
+    try:
+        return msgspec.convert(config.get("planning", {}), Planning)
+    except msgspec.ValidationError:
+        return Planning()
 
 
 def _describe_common_model(method: str, data: Mapping[str, Any]) -> str:

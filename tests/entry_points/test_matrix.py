@@ -197,6 +197,7 @@ def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
         "strict_scales",
         "tune_folds",
         "personalise",
+        "planning",
     }
     features = {key for settings in FEATURES.values() for key in settings}
     of_files, of_waiting = {"name", "out", "overwrite"}, {"patience", "stall_warn", "interface", "returns"}

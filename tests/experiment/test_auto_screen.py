@@ -6,6 +6,7 @@ import pytest
 import dmtl
 from dmtl.algorithms.mixtures._division import Division
 from dmtl.algorithms.mixtures.mixture import responsibilities
+from dmtl.experiment.config import identity
 from dmtl.study.runs import run_once
 from tests.algorithms.test_bounded_duals import TASKS
 
@@ -59,7 +60,9 @@ def test_the_choice_suits_method_graph_and_tasks_and_is_stored(settings, screen,
 @pytest.mark.parametrize("method", ["mocha", "drom", "mgda", "resilient-mtl"])
 def test_settings_of_an_earlier_format_keep_their_choice(method):
     earlier = plan(algorithm=method, format=6).config
-    assert earlier == plan(algorithm=method, format=6, screen="gate-cap-anchor", held_out=0.3).config
+    assert identity(earlier) == identity(
+        plan(algorithm=method, format=6, screen="gate-cap-anchor", held_out=0.3).config
+    )
 
 
 def test_settings_of_format_8_keep_the_budget_of_their_attackers():

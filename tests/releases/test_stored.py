@@ -356,7 +356,7 @@ def test_a_new_default_reaches_new_runs_only(enter, monkeypatch, release):
 
 def test_the_table_has_every_new_setting_of_a_run_and_only_settings_that_exist(unpacked):
     stored = tomllib.loads((unpacked / "71b63e5/own-file/config.toml").read_text())
-    without_value = {"shift", "features", "time_varying", "compressor", "format", "shared_rows"}
+    without_value = {"shift", "features", "time_varying", "compressor", "format", "shared_rows", "planning"}
     added = {key for number in SETTINGS if number > 2 for key in SETTINGS[number].get("config", {})}
     assert added == {*Config.__struct_fields__} - {*stored} - without_value
     for rows in SETTINGS.values():

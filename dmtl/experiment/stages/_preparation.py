@@ -16,11 +16,8 @@ from dmtl.core.types import Method, Needs
 from dmtl.data._auto_features import AutoFeatures
 from dmtl.data._shared_rows import has_shared_rows
 from dmtl.data.collective import Collective
-from dmtl.experiment._decisions import Settings
-from dmtl.experiment._defence.auto_screen import (
-    DefenceRules,
-    is_auto,
-)
+from dmtl.experiment._decisions import Settings, has_auto_screen
+from dmtl.experiment._defence.auto_screen import DefenceRules
 from dmtl.experiment._images import with_image_shape
 from dmtl.experiment._inferences import check_honest_rank
 from dmtl.experiment._rank_order import choose_rank_order
@@ -112,7 +109,7 @@ def prepare(
         features=feature_map(np.zeros((1, columns))).shape[1] if feature_map else columns,
         tasks_differ=rules.have_different_tasks(settings.config, has_natural_tasks),
         can_hold_out=all(task.held_out_rows for task in tasks) if tasks else not forbids_held_out,
-        hides_attackers=rules.is_blind and is_auto(config),
+        hides_attackers=rules.is_blind and has_auto_screen(config),
     )
 
 

@@ -6,11 +6,8 @@ from typing import Any
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core.types import Algorithm, Method, Screen
-from dmtl.experiment._decisions import Settings
-from dmtl.experiment._defence.auto_screen import (
-    asks_screen,
-    is_auto,
-)
+from dmtl.experiment._decisions import Settings, has_auto_screen
+from dmtl.experiment._defence.auto_screen import asks_screen
 from dmtl.experiment._defence.powerless import warn_of_powerless
 from dmtl.experiment._own_components import warn_of_ignored_batches
 from dmtl.experiment._situation import Situation
@@ -57,7 +54,7 @@ def check_method(settings: Settings, method: Method, bound: Method, screen: Scre
     config = settings.config
     _, topology, changing, compressor, conditions, byzantine, _ = situation.network
     warnings = check_run(
-        bound, screen, topology, conditions, changing, compressor, byzantine, config, is_auto(settings.request)
+        bound, screen, topology, conditions, changing, compressor, byzantine, config, has_auto_screen(settings.request)
     )
     warnings += warn_of_powerless(method, byzantine)
     warnings += warn_of_ignored_batches(method, config, situation.tasks)

@@ -321,5 +321,6 @@ def test_it_is_refused_where_it_cannot_work(changes, reason):
 @pytest.mark.parametrize("is_attacked", [False, True])
 def test_a_run_that_loses_is_advised_to_personalise_unless_it_did(is_attacked):
     stored = {"algorithm": {"name": "pdmm", "screened": True}, "task": {"name": "least-squares"}}
+    stored["planning"] = {"can_personalise": True}
     assert "--personalise" in advise_on_loss(stored, is_attacked, True)
     assert "--personalise" not in advise_on_loss(stored | {"personalise": True}, is_attacked, True)
