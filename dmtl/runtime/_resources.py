@@ -1,7 +1,8 @@
 """How many processes this machine has room for.
 
 A container or a batch job sees all cores and all memory of its node, although its control group may allow only a small
-part of them. The limit of open files does not grow with the node at all.
+part of them. Slurm may grant cores without enforcing that at all.
+The limit of open files does not grow with the node.
 """
 
 from __future__ import annotations
@@ -30,7 +31,17 @@ def count_cores() -> int:
         match _read_limits(group, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"):
             case [quota, period]:
                 counts.append(ceil(quota / period))
-    return min(counts)
+    return min(*counts, _count_granted_cores() or counts[0])
+
+
+def _count_granted_cores() -> int:
+    """Return the cores of this node that Slurm has granted to the job or its step, or 0 outside a job."""
+
+    def read(name: str) -> int:
+        text = os.environ.get(name, "")
+        return int(text) if text.isdecimal() else 0
+
+    return read("SLURM_CPUS_ON_NODE") or read("SLURM_CPUS_PER_TASK") * (read("SLURM_NTASKS_PER_NODE") or 1)
 
 
 def count_threads() -> int:

@@ -34,6 +34,8 @@ def groups(monkeypatch, tmp_path):
     monkeypatch.setattr(_resources, "_GROUPS", tmp_path)
     monkeypatch.setattr(_resources, "_MEMBERSHIP", tmp_path / "membership")
     monkeypatch.setenv("OPENBLAS_NUM_THREADS", "1")
+    for name in [name for name in os.environ if name.startswith("SLURM_")]:
+        monkeypatch.delenv(name)
     (tmp_path / "membership").write_text("2:memory:/job/step\n1:cpu,cpuacct:/job/step\n0::/job/step\n")
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (1024, limits[1]))
@@ -86,6 +88,22 @@ def test_a_study_has_no_more_workers_than_fit_into_memory(groups, monkeypatch):
     assert free_cores() == 256
     (groups / "memory.max").write_text(str(2**33))
     assert free_cores() == 8
+
+
+@pytest.mark.parametrize(
+    ("variables", "workers"),
+    [
+        ({"CPUS_ON_NODE": "4"}, 4),
+        ({"CPUS_ON_NODE": "12", "CPUS_PER_TASK": "3", "STEP_TASKS_PER_NODE": "4(x2)"}, 3),
+        ({"CPUS_PER_TASK": "3", "NTASKS_PER_NODE": "2"}, 6),
+        ({"CPUS_ON_NODE": "1000"}, 256),
+        ({"CPUS_ON_NODE": "many"}, 256),
+    ],
+)
+def test_a_study_keeps_to_the_cores_that_slurm_has_granted_without_an_affinity(groups, monkeypatch, variables, workers):
+    for name, value in variables.items():
+        monkeypatch.setenv(f"SLURM_{name}", value)
+    assert free_cores() == workers
 
 
 def test_sockets_and_mappings_do_not_grow_with_the_pairs_of_processes():
