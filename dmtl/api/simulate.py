@@ -136,16 +136,17 @@ class Result:
         """
         return self._get_display().draw(kind)
 
-    def predict(self, X: ArrayLike, rank: int | str) -> NDArray[Any]:
-        """Predict rows with the model of one rank, unless the tasks were objects.
+    def predict(self, X: ArrayLike, rank: int | str | None = None) -> NDArray[Any]:
+        """Predict rows with the models of their tasks, unless the tasks were objects.
 
         Parameters
         ----------
         X : array-like of shape (n_rows, n_features)
             The rows, with the columns of the training rows in the same order. After a run on ``data``, the columns of
             a frame are matched by their names.
-        rank : int or str
-            The position of the task in `models`. After a run on ``data``, it may also be the task's name.
+        rank : int or str, optional
+            The position in `models` of the task of all rows. After a run on ``data``, it may also be the task's name,
+            or be left out as for `Trained.predict`: the run's column of tasks then names the task of each row.
 
         Returns
         -------
@@ -155,7 +156,7 @@ class Result:
         Raises
         ------
         ConfigError
-            If the tasks were objects, there is no such rank, or the rows have other columns.
+            If the tasks were objects, there is no such rank, no task is named, or the rows have other columns.
         """
         if "_predictors" not in vars(self):
             raise ConfigError(
@@ -164,11 +165,14 @@ class Result:
             )
         models, classes = vars(self)["_predictors"]
         labels = [model.facts.label for model in models]
+        if classes is None and rank is None:
+            trained = Trained.in_memory(dict(zip(labels, models, strict=True)), [])
+            return np.asarray(trained.predict(X, typed=True))
         if classes is None and isinstance(rank, str):
             if rank not in labels:
                 raise ConfigError(f"rank is {rank!r}. Give a number, or one of {list_some([*map(repr, labels)], 8)}.")
             rank = labels.index(rank)
-        if isinstance(rank, str) or rank not in range(len(models)):
+        if rank is None or isinstance(rank, str) or rank not in range(len(models)):
             raise ConfigError(f"rank is {rank!r}. Give one of 0 to {len(models) - 1}.")
         if classes is None:  # The models of a table know their columns and classes.
             trained = Trained.in_memory({labels[rank]: models[rank]}, [])

@@ -98,6 +98,18 @@ def test_a_stream_is_not_repeated_for_its_regret(monkeypatch):
     assert "mean test" in repr(dmtl.simulate("ring", "synthetic", "diffusion", stream=2, step_size=0.1, rounds=3))
 
 
+def test_a_result_predicts_a_table_as_its_folder_does(tmp_path):
+    rng = np.random.default_rng(0)
+    table = pd.DataFrame({"site": np.repeat(list("ABCD"), 20), "x": rng.normal(size=80)})
+    table["y"] = 2 * table["x"] + np.repeat([0, 10, 20, 30], 20) + rng.normal(0, 0.1, 80)
+    result = dmtl.simulate("complete", data=table, target="y", task="site", algorithm="auto", out=tmp_path / "run")
+    rows = table.sample(frac=1, random_state=0)
+    np.testing.assert_allclose(result.predict(rows[["x", "site"]]), rows["y"], atol=0.5)
+    np.testing.assert_array_equal(result.predict(rows), dmtl.load(tmp_path / "run").predict(rows))
+    with pytest.raises(dmtl.ConfigError, match="site"):
+        result.predict(rows[["x"]])
+
+
 def test_models_of_shifted_features_do_not_predict():
     result = dmtl.simulate("ring", "synthetic", "laplacian", shift="noise", transport="simulated-async", rounds=3)
     with pytest.raises(dmtl.ConfigError, match="without a shift"):
