@@ -18,6 +18,8 @@ class Kind(enum.StrEnum):
     UNBOUNDED = "unbounded"
     VOID_BOUND = "void-bound"
     POWERLESS = "powerless"
+    DEGENERATE = "degenerate"
+    """A torus or a grid has become a ring or a path."""
     UNASKED = "unasked"
     """The method has never called its screen."""
     UNFINISHED = "unfinished"

@@ -92,3 +92,22 @@ def test_a_mixing_matrix_is_said_to_be_unused_and_the_remedy_uses_it(tmp_path):
     mended = make_plan(4, topology=topology, weights=f"{tmp_path / 'own.py'}:weigh")
     assert not mended.warnings
     np.testing.assert_array_equal(mended.topology.matrix, matrix)
+
+
+@pytest.mark.parametrize(
+    ("topology", "ranks", "actual"),
+    [
+        ("torus", 23, "ring"),
+        ("grid", 23, "path"),
+        ("grid", 4, "ring"),
+        ("torus", 6, ""),
+        ("grid", 6, ""),
+        ("torus:1x5", 5, ""),
+    ],
+)
+def test_a_lattice_that_is_a_ring_or_a_path_says_so(topology, ranks, actual):
+    plan = make_plan(ranks, topology=topology)
+    assert re.findall(r"ranks is a (\w+)", " ".join(plan.warnings)) == [actual] * bool(actual)
+    if actual:
+        assert nx.is_isomorphic(plan.topology.graph, make_plan(ranks, topology=actual).topology.graph)
+        assert make_plan(ranks, topology=re.search(r"use (\S+)\.$", plan.warnings[0])[1]).warnings == ()

@@ -8,6 +8,7 @@ from typing import NamedTuple
 import numpy as np
 from msgspec.structs import replace
 
+from dmtl._inputs.kinds import Kind, mark
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Attack, Compressor
@@ -97,7 +98,7 @@ def network_on(graph: Graph, generator: GraphGenerator, config: Config, sites: S
     # The releases before that format filled no places, so their runs lacked none for inactive links either.
     is_missing = config.inactive_links == "missing" and true_format(config) >= FIRST_FORMAT_WITH_FILLED_PLACES
     changing = ChangingGraph(graph, weights, varying, config.seed, inactive_is_missing=is_missing) if varying else None
-    warnings = _warn_of_edge_weights(graph, weights)
+    warnings = _warn_of_edge_weights(graph, weights) + _warn_of_degenerate_lattice(config.topology, topology)
     return Network(config, topology, changing, compressor, _parse_conditions(config), byzantine, warnings)
 
 
@@ -159,6 +160,18 @@ def broadcast_links(generator: GraphGenerator, ranks: int, config: Config, colle
     if len(pairs) and not 0 <= pairs.min() <= pairs.max() < ranks:
         raise ConfigError("rank 0 says nothing intelligible about the graph. Start all ranks with the same command.")
     return linked(pairs, ranks, directed) if len(pairs) else None
+
+
+def _warn_of_degenerate_lattice(spec: Spec, topology: Topology) -> list[str]:
+    """Warn if the shape of a torus or a grid was left open, and no rank has more than two neighbours."""
+    degrees = topology.mixing.links.degree
+    if spec["name"] not in ("torus", "grid") or spec.get("shape") or topology.size < 3 or degrees.max() > 2:
+        return []
+    ranks = topology.size
+    cause = f"{ranks} is prime" if ranks != 4 else "its sides are 2"
+    remedy = "For four neighbours, use random-regular:d=4." if ranks > 4 else "For more neighbours, use complete."
+    actual = "ring" if degrees.min() == 2 else "path"
+    return [mark(Kind.DEGENERATE, f"a {spec['name']} of {ranks} ranks is a {actual}, because {cause}. {remedy}")]
 
 
 def _warn_of_edge_weights(graph: Graph, weights: str) -> list[str]:
