@@ -24,6 +24,8 @@ __all__ = [
     "name_screen",
 ]
 
+_OTHERS = "others"
+
 
 class Family(NamedTuple):
     """Components of one kind that work alike."""
@@ -171,7 +173,7 @@ def families(kind: str) -> list[Family]:
 
     unassigned = sorted(names(kind), key=priority)
     nonempty = []
-    for family in (*FAMILIES[kind], Family("others", "from other packages", tuple(unassigned))):
+    for family in (*FAMILIES[kind], Family(_OTHERS, "from other packages", tuple(unassigned))):
         if members := tuple(name for name in unassigned if name in family.members):
             nonempty.append(family._replace(members=members))
             unassigned = [name for name in unassigned if name not in members]
@@ -180,4 +182,7 @@ def families(kind: str) -> list[Family]:
 
 def family_of(kind: str, name: str) -> str:
     """Return the name of the family of a registered component; empty for a kind without families."""
-    return next((family.name for family in families(kind) if name in family.members), "")
+    for family in FAMILIES.get(kind, ()):  # This comes first, to spare every rank reading all entry points.
+        if name in family.members:
+            return family.name
+    return _OTHERS if kind in FAMILIES and name in names(kind) else ""

@@ -118,9 +118,9 @@ def parse_chain(text: Any, where: str) -> list[Spec]:
         raise ConfigError(f"{where} is an empty list. Leave it out, or name a component in it.")
     specs = [parse(part, where) for part in parts]
     last = specs[-1]["name"]
-    is_screen = last in BUILTIN["screen"] or last not in names("pre-screen")
-    if last not in BUILTIN["screen"] and look_up_alias("pre-screen", last):
-        is_screen = last in names("screen")
+    if last in BUILTIN["screen"] or last == "auto":  # Other names make every rank read all entry points.
+        return specs
+    is_screen = last in names("screen") if look_up_alias("pre-screen", last) else last not in names("pre-screen")
     return specs if is_screen else [*specs, {"name": "average"}]
 
 
