@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 RANK = """
 import sys
 import dmtl.cli.main, dmtl.cli.start
@@ -18,11 +20,28 @@ plan = plan_for_runner(load({**settings, "ranks": 4, "rounds": 5}))
 score_alone(plan, [plan.node(3), plan_twin(plan, None).node(3)])
 print(*sys.modules)
 """
+WHOLE_JOB = """
+import sys
+from dmtl.__main__ import main
+from dmtl.runtime.mpi.backend import MpiBackend
+
+end_job = MpiBackend.exit
+
+def list_modules_and_end(backend, code):
+    if backend.comm.rank == 3:
+        print(*sys.modules, flush=True)
+    end_job(backend, code)
+
+MpiBackend.exit = list_modules_and_end
+main()
+"""
 UNUSED = (
     *("scipy", "pandas", "sklearn", "torch", "numba", "matplotlib", "rich"),
     *("dmtl._mixed.fit", "dmtl.algorithms._auto.mixed", "dmtl.algorithms._auto.networks", "dmtl.algorithms.lifts"),
     *("dmtl.algorithms.one_model", "dmtl.attacks.forge", "dmtl.data.file", "dmtl.data.tables.table"),
     *("dmtl.experiment._auto", "dmtl.experiment._tuning_folds", "dmtl.results.report", "dmtl.runtime.links.arrivals"),
+    *("importlib.metadata", "dmtl.algorithms.wrappers.certified", "dmtl.algorithms.wrappers.personal"),
+    *("dmtl.algorithms.wrappers.streamed", "dmtl.algorithms.wrappers.tuned"),
 )
 
 
@@ -30,3 +49,13 @@ def test_a_rank_of_screened_gossip_loads_no_reader_of_tables_and_no_other_family
     done = subprocess.run([sys.executable, "-c", RANK], capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stderr
     assert not set(UNUSED) & set(done.stdout.split())
+
+
+@pytest.mark.mpi
+def test_a_rank_that_does_not_report_loads_none_of_these_until_its_job_ends(mpirun, tmp_path):
+    options = "--algorithm laplacian --topology complete --byzantine 1 --attack sign-flip --screen auto --rounds 5"
+    done = mpirun(4, "-c", WHOLE_JOB, "run", *options.split(), "--quiet", "--out", str(tmp_path / "run"))
+    assert done.returncode == 0, done.stderr
+    modules = set(done.stdout.split())
+    assert "dmtl.runtime.mpi.sync" in modules
+    assert not set(UNUSED) & modules

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.algorithms import wrappers
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.wrappers.tuned import Choice
 from dmtl.core._decision import Decision
 from dmtl.core._needs import Sharing
 from dmtl.core.node import Node
@@ -474,7 +474,7 @@ class Plan:
         build_fold = make_fold_builder(self._final._data.dataset(rank), self.config, rank) if has_folds else None
 
         @cache
-        def choose(indices: Indices, final: bool) -> Choice:
+        def choose(indices: Indices, final: bool) -> wrappers.Choice:
             if build_fold and not final:
                 variant = self._variant(indices[:-1], final)
                 task = build_fold(variant.task, indices[-1])
@@ -482,7 +482,7 @@ class Plan:
                 variant = self._variant(indices, final)
                 task = variant._tasks.get(rank)
             method = variant._factory.method(rank, task, variant._tasks.is_stochastic(task), trial=not final)
-            return Choice(method, task)
+            return wrappers.Choice(method, task)
 
         return self._grid.add_trials(final_method, final_task, choose, lambda: self._final._factory.reach)
 

@@ -19,8 +19,6 @@ from dmtl.data.split import is_training
 from dmtl.experiment._checked_run import Plan, datasets_of, settings_of, with_settings
 from dmtl.experiment.config import Config
 from dmtl.experiment.stages.data import GivenTasks
-from dmtl.tasks._cnn import CNN, LOSS_ROWS
-from dmtl.tasks.torch import Torch
 
 __all__ = ["can_sample", "decide_evaluations"]
 
@@ -64,15 +62,18 @@ def decide_evaluations(plan: Plan) -> Plan:
 
 def _space_evaluations(plan: Plan, config: Config) -> tuple[int, int]:
     """Return the rounds between two evaluations, and the size of their samples or 0. It may be a collective call."""
-    if not (config.every and (plan.pool.image_shape or isinstance(plan.task, CNN | Torch))):
+    is_cnn = is_instance_of(plan.task, "dmtl.tasks._cnn:CNN")
+    is_torch = is_instance_of(plan.task, "dmtl.tasks.torch:Torch")
+    if not (config.every and (plan.pool.image_shape or is_cnn or is_torch)):
         return config.every, 0
+    from dmtl.tasks._cnn import LOSS_ROWS  # Other runs need not load the tasks of PyTorch.
+
     if plan.pool.min_count > 1:  # Separate sites do not tell their sizes for the sake of speed.
         return config.every, 0
     training, other = _count_rows(plan)
     batch = min(plan.task.batch or training, training)
-    is_cnn = isinstance(plan.task, CNN)
     # Only the tasks of PyTorch remember the training loss, which an evaluation needs twice.
-    passes = 1 if isinstance(plan.task, CNN | Torch) else 2
+    passes = 1 if is_cnn or is_torch else 2
 
     def count_evaluated(sample: int) -> int:
         """Return the rows that one evaluation passes over, with samples of that size."""
@@ -80,14 +81,14 @@ def _space_evaluations(plan: Plan, config: Config) -> tuple[int, int]:
 
     all_rows = max(training, other)
     full_cost = count_evaluated(all_rows)
-    if isinstance(plan.task, Torch) and full_cost <= _CHEAP_ROWS and not plan.pool.image_shape:
+    if is_torch and full_cost <= _CHEAP_ROWS and not plan.pool.image_shape:
         return config.every, 0
     steps = config.algorithm.get("steps") or config.algorithm.get("epochs", 0) * ceil(training / batch) or 1
     budget = config.rounds * steps * batch * (_CNN_GRADIENT_COST if is_cnn else _GRADIENT_COST) * _SHARE / (1 - _SHARE)
     intervals = int(budget / full_cost) - 1
     wanted = min(_INTERVALS, config.rounds)
     sample = 0
-    is_neural = isinstance(plan.task, CNN | Torch) or is_instance_of(plan.task, "dmtl.tasks.mlp:MLP")
+    is_neural = is_cnn or is_torch or is_instance_of(plan.task, "dmtl.tasks.mlp:MLP")
     if intervals < wanted and is_neural and can_sample(config):
         # The end is scored on all rows, and so is the training loss with which it is compared.
         affordable = (budget - 2 * full_cost + other) / wanted

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from dmtl.core._decision import METHOD, Decision, Notice
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.types import Method
 from dmtl.experiment._decisions import Settings
 from dmtl.experiment.config import Config
 from dmtl.experiment.specs import describe
 from dmtl.experiment.stages.data import Rows
-from dmtl.tasks._cnn import CNN, STEP_SIZE
 
-__all__ = ["decide_step_size", "with_image_shape"]
+if TYPE_CHECKING:
+    from dmtl.tasks._cnn import CNN
+
+__all__ = ["decide_step_size", "is_cnn", "with_image_shape"]
 
 _HEAVY_BALL = ("fedavg-gossip", "fedprox-gossip", "local")
 """The methods whose momentum is a sum of the gradients of a round. That of 'diffusion' is an average."""
@@ -21,9 +24,14 @@ _ONLINE = ("dmtc", "dmtc-joint", "drom")
 """The methods whose own default step falls as 1 / sqrt(t), and is soon too short to train a neural network."""
 
 
+def is_cnn(task: object) -> TypeGuard[CNN]:
+    """Return whether the loss is ``cnn``, without loading the tasks of PyTorch."""
+    return is_instance_of(task, "dmtl.tasks._cnn:CNN")
+
+
 def with_image_shape(data: Rows, config: Config) -> Rows:
     """Return the data stage with the shape of its images in the loss, from which stored models are built again."""
-    if not isinstance(data.task, CNN) or data.task.shape or config.features:
+    if not is_cnn(data.task) or data.task.shape or config.features:
         return data
     task = replace(data.task, shape="x".join(map(str, data.pool.image_shape)))
     return data._replace(task=task, settings={**data.settings, "task": describe("task", task)})
@@ -31,8 +39,10 @@ def with_image_shape(data: Rows, config: Config) -> Rows:
 
 def decide_step_size(settings: Settings, method: Method, data: Rows, batches: int) -> tuple[Settings, Method]:
     """Fill in the step size, which other losses take from their curvature. An epoch has so many ``batches``."""
-    if not isinstance(data.task, CNN):
+    if not is_cnn(data.task):
         return settings, method
+    from dmtl.tasks._cnn import STEP_SIZE
+
     name = settings.config.algorithm["name"]
     if name in _ONLINE and settings.find_stated(METHOD + "step_size") is None:
         reason = f"{name!r} takes the constant step size {STEP_SIZE}, because its falling one trains 'cnn' too slowly."

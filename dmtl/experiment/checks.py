@@ -14,8 +14,7 @@ from typing import Any, cast
 import numpy as np
 
 from dmtl._inputs.kinds import Kind, mark
-from dmtl.algorithms.wrappers.certified import Certified, CertifiedStop
-from dmtl.algorithms.wrappers.streamed import Serving
+from dmtl.algorithms import wrappers
 from dmtl.algorithms.wrappers.until import SETTLED
 from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown
@@ -231,7 +230,7 @@ def _check_private(method: Method, config: Config) -> None:
             f"{name!r} works on the whole of a task, and --private keeps layers on their rank. "
             f"Use {methods_without(WHOLE | Needs.WEIGHTED)}, or leave out --private."
         )
-    if config.stream and isinstance(method, Serving):
+    if config.stream and isinstance(method, wrappers.Serving):
         raise CompatibilityError(f"{name!r} does not combine --stream with --private. Leave one of them out.")
     if not (method.step_size or trains_private_layers(method)):
         fix = f"Give one: {name}:step_size=0.1." if method.step_size is None else "Use 'diffusion:step_size=0.1'."
@@ -248,7 +247,7 @@ def _check_private(method: Method, config: Config) -> None:
 def _check_stream(method: Method, config: Config) -> None:
     name = config.algorithm["name"]
     # Methods that need every link work on all rows, except those that are made for streams.
-    whole = WHOLE if isinstance(method, Serving) else WHOLE | Needs.STATIC
+    whole = WHOLE if isinstance(method, wrappers.Serving) else WHOLE | Needs.STATIC
     if method.needs & whole or method._sharing is Sharing.ROWS:
         raise CompatibilityError(
             f"{name!r} works on all of a rank's rows at once, and --stream shows it a few at a time. "
@@ -287,7 +286,7 @@ def _check_tune(method: Method, conditions: Conditions, byzantine: Collection[in
 
 def _check_stop(method: Method, conditions: Conditions, byzantine: Collection[int], config: Config) -> list[str]:
     figure = parse_stop(config.stop).figure
-    if figure == GAP and (not isinstance(method, Certified) or Needs.UNSCREENED not in method.needs):
+    if figure == GAP and (not isinstance(method, wrappers.Certified) or Needs.UNSCREENED not in method.needs):
         raise CompatibilityError(
             f"{config.algorithm['name']!r} has no certificate: its ranks cannot bound how far the objective is above "
             f"its minimum. Use --stop settled=0.1%, or 'mocha', 'dmtrl' or a replicated form, as of plain "
@@ -411,7 +410,7 @@ def _check_abilities(algorithm: Algorithm[Any], task: Task, rank: int, config: C
             f"{name!r} with score=held-out judges neighbours on held-out rows, and rank {rank} has none. "
             f"Give each task held-out rows, or leave out score."
         )
-    if certifies(config.stop) and (lack := cast(CertifiedStop, algorithm).lacks(task)):
+    if certifies(config.stop) and (lack := cast(wrappers.CertifiedStop, algorithm).lacks(task)):
         raise CompatibilityError(f"rank {rank} has no certificate for --stop, which needs {lack}. Or leave out --stop.")
     if algorithm.step_size is None and not (method.steps_anywhere or isinstance(task, Smooth)):
         raise CompatibilityError(

@@ -15,10 +15,10 @@ from functools import lru_cache
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.algorithms import wrappers
 from dmtl.algorithms.consensus.census import Census, capacity
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.coupled.local import Local
-from dmtl.algorithms.wrappers.regrouped import Regrouped
 from dmtl.core.errors import DmtlError
 from dmtl.core.node import Node
 from dmtl.core.types import Needs, Recovery
@@ -79,7 +79,7 @@ def regroup(plan: Plan, nodes: Sequence[Node]) -> None:
     """Wrap the method of each node in one that can regroup. The nodes' states are unchanged."""
     network = _Network(plan)
     for node in nodes:
-        node.algorithm = Regrouped(node.algorithm, node.message_shape, network)
+        node.algorithm = wrappers.Regrouped(node.algorithm, node.message_shape, network)
 
 
 def rounds_needed(plan: Plan, round: int) -> int:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, is_dataclass, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dmtl.algorithms.wrappers.tuned import Path
+from dmtl.algorithms import wrappers
 from dmtl.core._component import Component
 from dmtl.core.errors import ConfigError, DmtlError, unknown
 from dmtl.core.strengths import Scaled, is_relative
@@ -44,8 +44,8 @@ class _FineGrid(NamedTuple):
     def factors(self) -> list[float]:
         return [float(f"{self.base**power:.3g}") for power in range(self.strongest, self.weakest - 1, -1)]
 
-    def make_path(self, labels: tuple[str, ...]) -> Path:
-        return Path(labels, self.strongest, self.strongest - self.start, self.end - self.weakest, stride=2)
+    def make_path(self, labels: tuple[str, ...]) -> wrappers.Path:
+        return wrappers.Path(labels, self.strongest, self.strongest - self.start, self.end - self.weakest, stride=2)
 
 
 _FINE_NORMS = _FineGrid(2**0.5, 12, 6, 0, -20)
@@ -59,7 +59,7 @@ _STRENGTH = "strength"
 class Candidates(NamedTuple):
     """The search path of each hyperparameter, and how each value on it changes the method and the task."""
 
-    paths: tuple[Path, ...]
+    paths: tuple[wrappers.Path, ...]
     changes: tuple[tuple[Callable[[Method, TaskSettings], tuple[Method, TaskSettings]], ...], ...]
     """A function for each path and value."""
 
@@ -114,7 +114,7 @@ def swept(method: Voted, text: str, task: Task) -> Voted:
 
 def _parse_path(
     text: str, method: Method, task: TaskSettings, open_ends: bool, fine: bool
-) -> tuple[Path, tuple[Any, ...]]:
+) -> tuple[wrappers.Path, tuple[Any, ...]]:
     """Return the search path of one hyperparameter, and a function for each value that applies it."""
     key, has_values, values = text.partition("=")
     before, after = (ends.get(key, ()) if open_ends and not has_values else () for ends in (STRONGER, WEAKER))
@@ -125,7 +125,7 @@ def _parse_path(
         labels = tuple(_describe_strengths(_scale_strengths(method, factor)) for factor in factors)
         if fine:
             return fine_grid.make_path(labels), changes
-        return Path(labels, factors.index(1.0), len(before), len(after), close=True), changes
+        return wrappers.Path(labels, factors.index(1.0), len(before), len(after), close=True), changes
     owner: Any = method if _has_field(method, key) else task
     if not _has_field(owner, key):
         raise unknown("setting for --tune", key, [field.name for field in (*_fields(method), *_fields(task))])
@@ -146,7 +146,7 @@ def _parse_path(
     if fine and not has_values:
         return _FINE_RIDGES.make_path(labels)._replace(fades=True), changes
     middle = len(before) + (len(grid) - len(before) - len(after)) // 2
-    return Path(labels, middle, len(before), len(after), counts=isinstance(grid[0], int)), changes
+    return wrappers.Path(labels, middle, len(before), len(after), counts=isinstance(grid[0], int)), changes
 
 
 def _has_ridge(task: TaskSettings) -> bool:

@@ -7,10 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from dmtl.algorithms import wrappers
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.wrappers.certified import CertifiedStop
-from dmtl.algorithms.wrappers.personal import Personal, starting
-from dmtl.algorithms.wrappers.streamed import Streamed
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task
 from dmtl.experiment.config import Config
@@ -28,11 +26,11 @@ def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
 
         method = ValidatedPull(method, private_layers(config) if config.private else ())
     elif config.private:
-        method = Personal(method, private_layers(config))
+        method = wrappers.Personal(method, private_layers(config))
     if config.stream:
-        method = Streamed(method, config.stream)
+        method = wrappers.Streamed(method, config.stream)
     if config.stop and (goal := parse_stop(config.stop)).figure == GAP:
-        method = CertifiedStop(method, info, goal.limit)
+        method = wrappers.CertifiedStop(method, info, goal.limit)
     return method
 
 
@@ -48,4 +46,4 @@ def private_layers(config: Config) -> tuple[str, ...]:
 
 def as_shared(task: Task, config: Config) -> Task:
     """Return a rank's task as a function of the shared parameters, with the private layers at their initial values."""
-    return starting(task, private_layers(config), config.seed) if config.private else task
+    return wrappers.starting(task, private_layers(config), config.seed) if config.private else task

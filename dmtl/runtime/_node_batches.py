@@ -30,8 +30,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast, overload
 
 import numpy as np
 
-from dmtl.algorithms.wrappers.regrouped import Regrouped
-from dmtl.algorithms.wrappers.tuned import Tuned
+from dmtl.algorithms import wrappers
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.groups import FEWEST, Piece, Unjoined, call_in_groups, join_pieces, make_pieces
 from dmtl.core._batched.values import BatchError, from_batch, pick
@@ -217,10 +216,16 @@ def _raise(error: Exception) -> NoReturn:
 
 def _merge_methods(members: Sequence[Node]) -> Algorithm[Any]:
     method = members[0].algorithm
-    if isinstance(method, Wrapped) and isinstance(method.inner, Tuned) and not isinstance(method, Regrouped):
+    if (
+        isinstance(method, Wrapped)
+        and isinstance(method.inner, wrappers.Tuned)
+        and not isinstance(method, wrappers.Regrouped)
+    ):
         tuned = method.inner.together([cast(Any, node.algorithm).inner for node in members])
         return cast("Algorithm[Any]", replace(cast(Any, method), inner=tuned))
-    return method.together([cast(Tuned, node.algorithm) for node in members]) if isinstance(method, Tuned) else method
+    if isinstance(method, wrappers.Tuned):
+        return method.together([cast(wrappers.Tuned, node.algorithm) for node in members])
+    return method
 
 
 def _select_carried(state: NodeState) -> tuple[Any, ...]:

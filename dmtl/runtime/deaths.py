@@ -7,9 +7,10 @@ neighbours then miss them and do the same, so no rank keeps a model that a missi
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
-from dmtl.algorithms.wrappers.regrouped import Regrouped, State, call_census
+from dmtl.algorithms import wrappers
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.recovery import handling, regroup, rounds_needed, steps_left
@@ -18,6 +19,9 @@ from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.run_files import RunFiles
+
+if TYPE_CHECKING:
+    from dmtl.algorithms.wrappers.regrouped import State
 
 __all__ = ["Deaths"]
 
@@ -43,7 +47,7 @@ class Deaths:
         regroup(self._plan, self._backend.nodes)
         if not (self._files and self._files.uneven):
             return states
-        return [state._replace(model=call_census(state.model, state.view)) for state in states]
+        return [state._replace(model=wrappers.call_census(state.model, state.view)) for state in states]
 
     def lose(self, ranks: Collection[int], round: int) -> None:
         """Take note of ranks that are missing from a round on."""
@@ -68,7 +72,7 @@ class Deaths:
         plan = self._plan
         name = repr(self._plan.config.algorithm["name"])
         for node, state in self._find_regrouping(states):
-            network = cast(Regrouped, node.algorithm).network
+            network = cast(wrappers.Regrouped, node.algorithm).network
             rank = node.view.rank
             attempt = state.running
             if attempt and network.node(rank, attempt.silent)[0].view.rank == 0:
@@ -100,7 +104,7 @@ class Deaths:
     def _find_regrouping(self, states: States) -> Iterator[tuple[Node, State]]:
         """Yield the nodes that have missed a message, with their states."""
         for node, state in zip(self._backend.nodes, states, strict=True) if self._regroups else ():
-            if isinstance(state.model, State):
+            if is_instance_of(state.model, "dmtl.algorithms.wrappers.regrouped:State"):
                 yield node, state.model
 
 

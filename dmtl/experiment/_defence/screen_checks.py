@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.algorithms.wrappers.personal import Shared
+from dmtl.algorithms import wrappers
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import (
@@ -169,7 +169,9 @@ def object_to_data(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: 
 def sends_models(algorithm: Algorithm[Any], task: Task, config: Config) -> bool:
     """Return whether the vectors of a message are as long as the shared part of a model."""
     f, d = algorithm.message_shape(task)
-    return not f or d == (Shared(task, private_layers(config), np.zeros(0)).dim if config.private else task.dim)
+    if f and config.private:
+        return d == wrappers.Shared(task, private_layers(config), np.zeros(0)).dim
+    return not f or d == task.dim
 
 
 def name_task(task: Task) -> str:
