@@ -34,6 +34,7 @@ from dmtl.experiment._defence.budget import decide_budgets
 from dmtl.experiment._defence.choice import decide_screen
 from dmtl.experiment._defence.precedence import decide_screened_form
 from dmtl.experiment._evaluations import decide_evaluations
+from dmtl.experiment._exact_local import decide_exact_local
 from dmtl.experiment._images import decide_step_size
 from dmtl.experiment._inferences import decide_attack, list_explanations
 from dmtl.experiment._own_components import explain_knowledge
@@ -168,6 +169,7 @@ def _make_plan(
     planner = find_planner(method)
     run = planner(method, draft) if planner else draft.assemble(method)
 
+    run = decide_exact_local(run, settings, situation, draft.plan_method)
     run = agree_on_rounds(run, situation)
     run = decide_evaluations(run)
     run = _record_planning(run, request, situation)

@@ -17,7 +17,7 @@ from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.termination import certifies
 from dmtl.formats.table import FIRST_FORMAT_WITH_HELD_OUT_SCORES
 
-__all__ = ["count_batches", "decide_solver", "has_batches"]
+__all__ = ["count_batches", "decide_solver", "has_batches", "needs_gradients"]
 
 
 def decide_solver(settings: Settings, method: Method, screen: Screen, situation: Situation) -> tuple[Settings, Method]:
@@ -59,7 +59,7 @@ def _describe_run(settings: Settings, screen: Screen, situation: Situation) -> C
         attackers=max(exposed(network.topology, known_attackers).values(), default=0),
         has_complete_rounds=is_complete,
         has_exact_messages=is_complete and not is_distorted,
-        needs_gradients=_needs_gradients(config, situation.tasks),
+        needs_gradients=needs_gradients(config, situation.tasks),
         prefers_local_solves=_prefers_local_solves(config, screen, situation),
         batches=count_batches(situation),
     )
@@ -88,7 +88,7 @@ def has_batches(config: Config, tasks: Sequence[Task]) -> bool:
     return bool((config.task or {}).get("batch")) or any(task.batches > 1 for task in tasks)
 
 
-def _needs_gradients(config: Config, tasks: Sequence[Task]) -> bool:
+def needs_gradients(config: Config, tasks: Sequence[Task]) -> bool:
     """Return whether the losses rule out the fast solvers, whatever the messages are."""
     mixed = len({(isinstance(task, Proximable), isinstance(task, Curved)) for task in tasks}) > 1
     return bool(has_batches(config, tasks) or mixed or config.stream or config.private)

@@ -15,6 +15,7 @@ from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT, SETTINGS
 
 __all__ = [
+    "FIRST_FORMAT_WITH_EXACT_LOCAL",
     "FIRST_FORMAT_WITH_PLANNING",
     "UNSTORED",
     "completed",
@@ -31,6 +32,8 @@ Change = Callable[[str, dict[str, Any]], dict[str, Any]]
 
 DIGESTS = 2
 """the format whose settings are in every digest"""
+FIRST_FORMAT_WITH_EXACT_LOCAL = 11
+"""Before it, 'local' took gradient steps even where a proximal map leads to the minimiser at once."""
 FIRST_FORMAT_WITH_PLANNING = 11
 """Before it, stored settings had no table ``planning``."""
 UNSTORED = {"format": 3, "preprocessing": "robust"}

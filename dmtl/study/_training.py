@@ -136,7 +136,9 @@ def _solves_locally(method: Any, state: Any, task: Task) -> bool:
     """Return whether a method that has a step size does more than gradient steps on this task."""
     if isinstance(method, Local):
         has_solution = isinstance(task, Solved) and task.solution is not None
-        return bool(method.best or (is_plain_local(method) and method.step_size is None and has_solution))
+        return bool(
+            method.best or method.exact or (is_plain_local(method) and method.step_size is None and has_solution)
+        )
     if isinstance(method, Accelerated):
         has_momentum = is_accelerated(method) and getattr(state, "ahead", ()) is not None
         return has_momentum or takes_proximal_steps(method, task)

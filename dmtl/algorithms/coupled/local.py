@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 from dataclasses import astuple, dataclass
-from typing import ClassVar, Literal, NamedTuple
+from typing import ClassVar, Literal, NamedTuple, cast
 
 import numpy as np
 
 from dmtl.algorithms.local_steps.steps import Moments, Training, adam, check_training, steps_of
+from dmtl.core._batched.values import each
 from dmtl.core._claim import UNHEARD, Claim
+from dmtl.core._decision import Circumstances, Decision
 from dmtl.core._needs import Sharing
-from dmtl.core.errors import ConfigError
+from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.solved import Solved
+from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Algorithm, Inbox, Method, Mix, Needs, Task, Vec, View
 
 __all__ = ["Local", "State", "is_plain_local"]
+
+_CONTRACTION = 1e-3
+"""The weight of a proximal step relative to the least curvature, which is about the share of the error that remains."""
+_MOST_PROXIMAL_STEPS = 200
 
 
 class State(NamedTuple):
@@ -40,6 +47,9 @@ class Local(Algorithm[State | AdamState]):
     Update: x+ = x - mu grad f(x).
     With mu = 1/L it converges to the minimiser of its own f. A task with l2=auto knows that minimiser, and with the
     default step size the rank goes there at once.
+    With exact=true a rank reaches the same minimiser in one round, by long proximal steps. That is the default for a
+    loss with a proximal map and a minimiser, unless the run has other settings of the method, mini-batches, rounds, a
+    stopping criterion or --tune.
     With best=true a linear task takes no steps. It averages ridges and sparse models by the evidence of its rows,
     much as 'auto' does without messages. That is the baseline "alone" of reported gains.
     The other settings are the local training of 'fedavg-gossip', so that a baseline can be trained as its method is.
@@ -62,6 +72,8 @@ class Local(Algorithm[State | AdamState]):
     """rule of the steps; default: sgd; the default step_size of adam is 0.001"""
     best: bool | None = None
     """whether a linear task takes the model that 'auto' learns from its own rows, whatever its l2; default: false"""
+    exact: bool | None = None
+    """whether a rank goes to the minimiser of its loss in one round, in place of gradient steps; default: by the run"""
 
     needs: ClassVar[Needs] = Needs.UNSCREENED
     _sharing: ClassVar[Sharing] = Sharing.NOTHING
@@ -70,8 +82,9 @@ class Local(Algorithm[State | AdamState]):
         check_schedule(self.step_size, "'local' step_size")
         epochs = 1 if self.epochs is None else self.epochs
         check_training("local", epochs, self.steps, self.momentum or 0.0, self.weight_decay or 0.0)
-        if self.best and any(astuple(self)[:-1]):
-            raise ConfigError("'local' has best=true, which takes no steps. Leave its other settings out.")
+        if (self.best or self.exact) and sum(map(bool, astuple(self))) > 1:
+            setting = "best" if self.best else "exact"
+            raise ConfigError(f"'local' has {setting}=true, which takes no steps. Leave its other settings out.")
         if self.optimizer == "adam":
             if self.momentum:
                 raise ConfigError("'local' has a momentum, and optimizer=adam its own. Leave momentum out.")
@@ -83,10 +96,17 @@ class Local(Algorithm[State | AdamState]):
     @property
     def _default_rounds(self) -> int:  # type: ignore[override]
         if self.optimizer != "adam":
-            return int(bool(self.best))
+            return int(bool(self.best or self.exact))
         from dmtl.algorithms._auto.networks._median_pull import MedianPull
 
         return MedianPull._default_rounds
+
+    def _decide_settings(self, run: Circumstances) -> list[Decision]:
+        if self.exact and run.needs_gradients:
+            raise CompatibilityError(
+                "'local' has exact=true, which is not for mini-batches, streams or private layers. Leave it out."
+            )
+        return []
 
     def _declare_bound(self) -> Claim:
         return UNHEARD
@@ -100,7 +120,9 @@ class Local(Algorithm[State | AdamState]):
         return 0, task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State | AdamState:
-        """Start at ``x0``, or with best=true at the final model."""
+        """Start at ``x0``, or with best=true or exact=true at the final model, so that no loss seems to be falling."""
+        if self.exact:
+            return State(_minimise(task, x0))
         if self.best:
             from dmtl.algorithms._auto.alone import learn_alone  # Other runs need not load it.
 
@@ -120,6 +142,8 @@ class Local(Algorithm[State | AdamState]):
         if is_plain_local(self):
             if self.step_size is None and isinstance(task, Solved) and task.solution is not None:
                 return State(task.solution.astype(state.x.dtype))
+            if self.exact:  # The run may continue from the states of another.
+                return State(each(_minimise, task, state.x))
             return State(state.x - step_size(self.step_size, view.round, task) * task.grad(state.x, view.batch()))
         steps = steps_of(task, view, self.epochs, self.steps) if self.epochs else self.steps or 1
         decay = self.weight_decay or 0.0
@@ -130,7 +154,30 @@ class Local(Algorithm[State | AdamState]):
 
 
 def is_plain_local(method: Method) -> bool:
-    """Return whether a method learns alone by plain gradient descent, and not with the training of another method."""
+    """Return whether a method learns alone by minimising its loss, and not with the training of another method."""
     if not isinstance(method, Local):
         return False
     return not any((method.steps, method.epochs, method.momentum, method.weight_decay, method.optimizer, method.best))
+
+
+def _minimise(task: Task, model: Vec) -> Vec:
+    """Return the minimiser (d,) of a loss, by the proximal point method from ``model``.
+
+    Like gradient descent, it leaves the model as it is in directions in which the loss is flat.
+    """
+    if isinstance(task, Solved) and task.solution is not None:
+        return task.solution.astype(model.dtype)
+    precision = float(np.finfo(model.dtype).eps)
+    smoothness = cast(Smooth, task).smoothness
+    weight = _CONTRACTION * task.strong_convexity
+    if task.strong_convexity <= 100 * precision * smoothness:
+        # The least curvature is lost in rounding errors, which a smaller weight would turn into long steps.
+        weight = precision**0.6 * (smoothness or 1.0)
+    loss = task.loss(model)
+    for _ in range(_MOST_PROXIMAL_STEPS):
+        model = cast(Proximable, task).prox(model, weight).astype(model.dtype, copy=False)
+        previous_loss = loss
+        loss = task.loss(model)
+        if not loss < previous_loss - precision * abs(previous_loss):
+            break
+    return model

@@ -33,7 +33,7 @@ def run(**more):
         "network-lasso",
         "pairwise-gossip",
         "resilient-mtl",
-        "local",
+        "local:exact=false",
         "central-fista",
     ],
 )
@@ -41,7 +41,7 @@ def test_a_run_without_rounds_has_the_models_of_one_with_as_many(algorithm):
     nodes, states = run(algorithm=algorithm)
     rounds = {state.model.round for state in states}
     assert all(node.algorithm.done(state.model) for node, state in zip(nodes, states, strict=True))
-    if algorithm != "local":  # its ranks end alone
+    if algorithm != "local:exact=false":  # its ranks end alone
         assert len(rounds) == len({state.view.round for state in states}) == 1
         _, fixed = run(algorithm=algorithm, rounds=max(rounds))
         assert np.array_equal([state.x for state in states], [state.x for state in fixed])
