@@ -14,6 +14,7 @@ from dmtl.core._needs import Sharing
 from dmtl.core.types import Method, Needs, Screen
 from dmtl.experiment._checked_run import Plan, choose_rounds, count_tuning_rounds, settings_of, vary, with_settings
 from dmtl.experiment._decisions import Settings
+from dmtl.experiment._images import is_cnn
 from dmtl.experiment._situation import Situation
 from dmtl.experiment.config import Config
 from dmtl.experiment.stages.method import describe_unfinished
@@ -21,7 +22,6 @@ from dmtl.experiment.termination import DEFAULT, FAST, FIXED, HINGE, MOST, unrel
 from dmtl.legacy._unrecorded_plans import may_come_from_auto
 from dmtl.network.conditions import TICK, Conditions
 from dmtl.network.topology import Topology
-from dmtl.tasks._cnn import CNN
 
 __all__ = ["agree_on_rounds", "decide_relay_rounds", "decide_rounds"]
 
@@ -90,7 +90,7 @@ def _find_fixed_length(
     conditions = situation.network.conditions
     if own_rounds := _get_own_rounds(method):
         return own_rounds, "the method has a length of its own."
-    if isinstance(situation.data.task, CNN) and not config.tune:
+    if is_cnn(situation.data.task) and not config.tune:
         return FIXED, "the loss of a neural network keeps falling, so the run has a fixed length."
     if is_asynchronous(method) and not topology.directed:
         rounds = _rounds_without_waiting(topology, conditions)
