@@ -2,24 +2,51 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
+from importlib import import_module
+
 import click
 
 from dmtl import __version__
 from dmtl._inputs.advice import command_line
-from dmtl.cli._commands import catalogue, clusters, models, runs, studies
 
 __all__ = ["cli"]
 
 
 GROUPS = {
     "Fit and use models": ("fit", "summary", "predict", "export"),
-    "Run experiments": ("run", "report"),
+    "Run experiments": ("run", "report", "fetch"),
     "Find methods and check settings": ("list", "show", "check", "topology", "doctor"),
     "Compare": ("study", "leaderboard", "reproduce"),
     "Runs in progress and their files": ("watch", "rejoin", "timeline", "unpack"),
     "Several machines": ("launch", "slurm", "pbs", "lsf"),
 }
 """the commands by subject, the first ones first"""
+_PLACES = {
+    **{name: f"models:{name}" for name in ("export", "fit", "predict", "summary")},
+    **{name: f"runs:{name}" for name in ("rejoin", "report", "run", "timeline", "unpack", "watch")},
+    **{name: f"catalogue:{name}" for name in ("check", "doctor", "fetch", "show", "topology")},
+    **{name: f"studies:{name}" for name in ("leaderboard", "reproduce", "study")},
+    **{name: f"clusters:{name}" for name in ("launch", "lsf", "pbs", "slurm")},
+    "list": "catalogue:list_components",
+    "join": "runs:rejoin",  # That is its former name; ``dmtl.join`` is something else.
+}
+"""The module of ``_commands/`` and the function of each command."""
+
+
+class _Commands(Mapping[str, click.Command]):
+    """The commands by name. Each is loaded at its first use, so that a rank builds the options of no others."""
+
+    def __getitem__(self, name: str) -> click.Command:
+        module, _, function = _PLACES[name].partition(":")
+        command: click.Command = getattr(import_module(f"dmtl.cli._commands.{module}"), function)
+        return command
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(_PLACES)
+
+    def __len__(self) -> int:
+        return len(_PLACES)
 
 
 class _Grouped(click.Group):
@@ -32,7 +59,11 @@ class _Grouped(click.Group):
                 formatter.write_dl([(name.ljust(longest), text) for name, text in zip(names, texts, strict=True)])
 
 
-@click.group(cls=_Grouped, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})
+@click.group(
+    cls=_Grouped,
+    commands=_Commands(),
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
+)
 @click.version_option(__version__, prog_name="dmtl")
 def cli() -> None:
     """Learn a model for each of many related tasks, such as clinics or schools, without pooling their data.
@@ -49,10 +80,3 @@ def cli() -> None:
     'dmtl list --all' names them all.
     """
     click.get_current_context().with_resource(command_line())
-
-
-for _module in (models, runs, catalogue, studies, clusters):
-    for _member in (getattr(_module, name) for name in _module.__all__):
-        if isinstance(_member, click.Command):
-            cli.add_command(_member)
-cli.add_command(runs.rejoin, "join")  # That is its former name; ``dmtl.join`` is something else.
