@@ -8,6 +8,8 @@ from functools import cached_property
 from math import inf
 from typing import TYPE_CHECKING, Any, cast
 
+import numpy as np
+
 from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
 from dmtl.algorithms.consensus.question import Reach
 from dmtl.algorithms.consensus.typical import largest_typical
@@ -17,6 +19,7 @@ from dmtl.core._batched.values import RankSet
 from dmtl.core._classifier import Classifier
 from dmtl.core._needs import Payload, Sharing
 from dmtl.core.channel import Channel
+from dmtl.core.errors import CompatibilityError
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth, Task
@@ -69,6 +72,8 @@ class NodeFactory:
     """The method with its default step size, by Lipschitz constant."""
     _with_stopping: dict[Any, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
     """A cache of the methods wrapped in their stopping criterion."""
+    _tried_ranks: set[int] = field(default_factory=set, init=False, repr=False, compare=False)
+    """The rank whose first message has been checked. One stands for all of a process."""
 
     def node(
         self,
@@ -88,6 +93,9 @@ class NodeFactory:
         colluders = self._colluders if knows_byzantine else ()
         view = self.info.topology.view(rank, self.config.seed, stochastic, colluders)
         method = self.forgers.get(rank) or self.method(rank, task, stochastic)
+        if not (self._tried_ranks or self._is_central or self.forgers):
+            _check_first_message(self._with_common_step(task), task, view)
+            self._tried_ranks.add(rank)
         shape = method.message_shape(task)
         attack = self.byzantine.get(rank) if shape[0] else None  # Without messages there is nothing to attack.
         if attack:
@@ -243,6 +251,32 @@ class NodeFactory:
         is_screened = Needs.UNSCREENED not in self.algorithm.needs
         screen = self.screen if is_screened else Average()  # A screen that is never called may not suit the messages.
         return Knowledge(rank, self.info.topology, self.algorithm, screen, self._colluders, self.task)
+
+
+def _check_first_message(wrapped: Algorithm[Any], task: Task, view: View) -> None:
+    """Raise CompatibilityError if the user's method sends more or longer vectors than ``message_shape`` declares."""
+    method = cast("Algorithm[Any]", wrapped._unwrap())
+    if method.send.__module__.startswith("dmtl."):
+        return
+    try:
+        node = Node(view, task, method, Average())
+        state = node.start()
+        message = method.send(state.model, state.view)
+        is_common = isinstance(message, tuple | list)
+        shapes = [np.shape(vector) for vector in (message if is_common else message[0])]
+    except Exception:  # If the method is faulty in another way, the run itself reports that.
+        return
+    count, length = node.message_shape
+    lengths = sorted({shape[0] for shape in shapes if len(shape) == 1} - {1})
+    if not (count and lengths) or (len(shapes) <= count and lengths == [length]):
+        return
+    sent = f"{len(shapes)} {'vector' if len(shapes) == 1 else 'vectors'} of length {' and '.join(map(str, lengths))}"
+    longest = "task.dim" if lengths[-1] == task.dim else lengths[-1]
+    raise CompatibilityError(
+        f"{type(method).__name__!r} sends {sent}, and its message_shape is ({count}, {length}). "
+        + ("Pad the vectors to one length, and give" if len(lengths) > 1 else "Give")
+        + f" the class 'def message_shape(self, task): return {len(shapes)}, {longest}'."
+    )
 
 
 def lipschitz(task: Task, method: Method) -> float:
