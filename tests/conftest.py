@@ -27,6 +27,15 @@ def _without_lines_of_progress():
         yield
 
 
+@pytest.fixture(autouse=True, scope="session")
+def _without_published_data(tmp_path_factory):
+    """No test sees the user's cache, and none can download: the server gets an address that names no host."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("DMTL_CACHE", str(tmp_path_factory.mktemp("cache")))
+        patch.setattr("dmtl.data._published._SERVER", "none:")
+        yield
+
+
 def pytest_collection():
     gc.disable()  # Importing the tests creates millions of objects, and hardly any garbage.
 

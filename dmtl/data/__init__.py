@@ -15,6 +15,7 @@ COMPONENTS = {
         "chem97": "schools:Chem97",
         "cifar10": "_images.sources:CIFAR10",
         "cifar100": "_images.sources:CIFAR100",
+        "computer-survey": "_published:ComputerSurvey",
         "digits": "digits:Digits",
         "digits-one-vs-rest": "digits:DigitsOneVsRest",
         "exam": "schools:Exam",
@@ -22,14 +23,18 @@ COMPONENTS = {
         "file": "file:File",
         "hsb82": "schools:Hsb82",
         "images": "_images.sources:Images",
+        "landmine": "_published:Landmine",
         "localisation": "localisation:Localisation",
         "mixture": "mixture:Mixture",
         "mnist": "_images.sources:MNIST",
         "multi-mnist": "multi_mnist:MultiMNIST",
+        "parkinsons": "_published:Parkinsons",
         "produc": "produc:Produc",
         "samples": "samples:Samples",
+        "school": "_published:School",
         "synthetic": "synthetic:Synthetic",
         "watch": "watch:Watch",
+        "wisdm": "_published:WISDM",
     },
     "features": {
         "auto": "_auto_features:AutoFeatures",
@@ -63,11 +68,17 @@ COMPONENTS = {
 
 if TYPE_CHECKING:
     from dmtl.data._auto_features import AutoFeatures as AutoFeatures
+    from dmtl.data._fetching import fetch as fetch
     from dmtl.data._images.sources import CIFAR10 as CIFAR10
     from dmtl.data._images.sources import CIFAR100 as CIFAR100
     from dmtl.data._images.sources import MNIST as MNIST
     from dmtl.data._images.sources import FashionMNIST as FashionMNIST
     from dmtl.data._images.sources import Images as Images
+    from dmtl.data._published import WISDM as WISDM
+    from dmtl.data._published import ComputerSurvey as ComputerSurvey
+    from dmtl.data._published import Landmine as Landmine
+    from dmtl.data._published import Parkinsons as Parkinsons
+    from dmtl.data._published import School as School
     from dmtl.data._wrong_rows import WrongRows as WrongRows
     from dmtl.data.digits import Digits as Digits
     from dmtl.data.digits import DigitsOneVsRest as DigitsOneVsRest
@@ -107,5 +118,8 @@ if TYPE_CHECKING:
     from dmtl.data.watch import Watch as Watch
 else:
     __getattr__, __dir__, __all__ = lazy(
-        __name__, COMPONENTS, pool=("Data", "Dataset", "FeatureMap", "Partition", "Poison", "Pool", "Shift")
+        __name__,
+        COMPONENTS,
+        _fetching=("fetch",),
+        pool=("Data", "Dataset", "FeatureMap", "Partition", "Poison", "Pool", "Shift"),
     )

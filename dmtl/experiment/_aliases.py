@@ -34,6 +34,7 @@ _ORDER = "It takes the gradient step before combining the models, whereas the pa
 _BATCHES = "Gradients use all rows unless the loss has a batch size."
 _SERVER = "Ranks average with their neighbours, because there is no server."
 _SEARCH = "It searches on a grid for each target, which is not ByzFL's search."
+_OWN_COPY = "Give your own copy as --data FILE.npz, with the arrays X, y and task, or as a table."
 
 ALIASES = (
     Alias("algorithm", "D-SGD D-PSGD decentralised-SGD gossip-SGD", "diffusion", f"{_ORDER} {_BATCHES}"),
@@ -118,6 +119,8 @@ ABSENT = (
     Alias("screen", "FLTrust Zeno", "loss-weighted"),
     Alias("attack", "SignGuardAdversary AttackclippedclusteringAdversary", "line-search"),
     Alias("data", "FEMNIST", "mnist"),
+    Alias("data", "HAR UCI-HAR", "wisdm", _OWN_COPY),
+    Alias("data", "Vehicle SensIT", "landmine", _OWN_COPY),
 )
 """Well-known names of what dmtl does not have, each with a component of a similar purpose."""
 
@@ -135,7 +138,10 @@ def find_alias(kind: str, name: str, own_names: Iterable[str]) -> Alias | None:
 def describe_absent(kind: str, name: str) -> str:
     """Return the error message for a well-known name whose component dmtl lacks, and otherwise an empty string."""
     row = _find_row(ABSENT, kind, name)
-    return f"dmtl does not have the {kind} {name!r}. The nearest that it has is {row.component!r}." if row else ""
+    if not row:
+        return ""
+    absence = f"dmtl does not have the {kind} {name!r}. The nearest that it has is {row.component!r}."
+    return f"{absence} {row.difference}".strip()
 
 
 def _find_row(rows: Iterable[Alias], kind: str, name: str) -> Alias | None:

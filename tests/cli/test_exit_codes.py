@@ -28,6 +28,7 @@ EXAMPLES = (
     ("export nowhere --out model.onnx", 5, "Give the folder of a run"),
     ("join first --rank 0", 4, "no neighbour of rank 0 can be reached"),
     ("rejoin first --rank 0", 4, "no neighbour of rank 0 can be reached"),
+    ("fetch nothing", 2, "unknown downloadable data set 'nothing'"),
     ("list nothing", 2, "unknown kind 'nothing'"),
     ("show nothing", 2, "unknown component 'nothing'"),
     ("check --data synthetic --ranks 4 --screen nothing", 2, "unknown screen 'nothing'"),

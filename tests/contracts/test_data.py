@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import pytest
 
 from dmtl.core.errors import ConfigError
+from dmtl.data._published import SETS
 from dmtl.data.pool import Data, Pool
 from dmtl.data.scale import standardise
 from dmtl.data.split import share
 from dmtl.experiment.registry import find, names
+from tests.support.published import fill_cache
 
 
 def rows() -> list[tuple[list[int], int]]:
@@ -20,7 +24,7 @@ def rows() -> list[tuple[list[int], int]]:
 
 
 @pytest.fixture(scope="module", params=names("data"))
-def loaded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> tuple[Data, Pool]:
+def loaded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Data, Pool]]:
     """A data set and its pool for four ranks and the seed 7."""
     name, settings = request.param, {}
     if name == "file":
@@ -34,19 +38,23 @@ def loaded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     if name == "samples":
         settings["source"] = f"{__name__}:rows"
     source = find("data", name)(**settings)
-    try:
-        return source, source.load(4, 7)
-    except ConfigError as error:
-        if "pip install" not in str(error):
-            raise
-        pytest.skip(str(error))
+    with pytest.MonkeyPatch.context() as patch:
+        if name in SETS:
+            fill_cache(patch, tmp_path_factory.mktemp("cache"), name)
+        try:
+            pool = source.load(4, 7)
+        except ConfigError as error:
+            if "pip install" not in str(error):
+                raise
+            pytest.skip(str(error))
+        yield source, pool
 
 
 def test_a_pool_is_finite_and_its_tasks_are_numbered_without_gaps(loaded: tuple[Data, Pool]) -> None:
     _, pool = loaded
     (m, p), tasks = pool.x.shape, pool.task_count
     assert pool.x.dtype == pool.y.dtype == np.float64
-    assert np.isfinite(pool.x).all()
+    assert (np.isfinite(pool.x) | (np.isnan(pool.x) & bool(pool.missing))).all()
     assert np.isfinite(pool.y).all()
     assert pool.y.shape == pool.task.shape == pool.group.shape == (m,)
     assert np.array_equal(np.unique(pool.task), np.arange(tasks))
@@ -61,11 +69,12 @@ def test_the_same_seed_gives_the_same_pool(loaded: tuple[Data, Pool]) -> None:
     source, pool = loaded
     again = source.load(4, 7)
     for part in ("x", "y", "task", "group", "test"):
-        assert np.array_equal(getattr(pool, part), getattr(again, part))
+        assert np.array_equal(getattr(pool, part), getattr(again, part), equal_nan=part == "x")
 
 
 def test_every_task_can_be_split_and_standardised(loaded: tuple[Data, Pool]) -> None:
     _, pool = loaded
+    pool = replace(pool, x=np.nan_to_num(pool.x)) if pool.missing else pool
     for task in range(min(8, pool.task_count)):
         rows = np.flatnonzero(pool.task == task)
         data = standardise(share(pool, rows, 0.5, 0.2, 0, task))

@@ -10,6 +10,7 @@ import pytest
 
 import dmtl.data.optional as optional
 from dmtl.core.errors import ConfigError
+from dmtl.data._published import SETS
 from dmtl.experiment.registry import find, names
 
 
@@ -25,7 +26,7 @@ def test_a_missing_package_is_named_with_the_command_that_installs_it(
     (tmp_path / "own.csv").write_text("a,y,task\n1,2,3\n")
     errors = []
     images = {"images", "mnist", "fashion-mnist", "cifar10", "cifar100"}  # They need files, and no package.
-    for name in set(names("data")) - {"samples", *images}:  # the user's own code needs what it needs
+    for name in set(names("data")) - {"samples", *images, *SETS}:  # the user's own code needs what it needs
         source = find("data", name)(*[str(tmp_path / "own.csv")] * (name == "file"))
         try:
             source.load(2, 0)

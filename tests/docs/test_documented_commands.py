@@ -34,6 +34,8 @@ ELSEWHERE = {
     "dmtl launch": "ranks connected by TCP: tests/mpi/test_hosts.py",
     "file:/local/": "a file on each host: tests/mpi/test_own_rows.py",
     "dmtl leaderboard own.py": "tests/study",
+    "dmtl fetch": "a download: tests/data/test_published.py",
+    "--data school": "a file in the cache: tests/data/test_published.py",
     "examples/": "tests/docs/test_examples.py",
 }
 """part of a command -> why it is not run here, or where it is"""

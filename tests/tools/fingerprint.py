@@ -143,8 +143,9 @@ def batches_and_planning() -> Iterator[Settings]:
 def data_and_tasks() -> Iterator[Settings]:
     """Yield settings with every data set, task, partition, feature map and shift."""
     several = {"chem97", "digits-one-vs-rest", "exam", "hsb82", "watch"}
+    fetched = ("school", "landmine", "computer-survey", "parkinsons", "wisdm")
     for data in names("data"):
-        if data not in ("file", "images", "mnist", "fashion-mnist", "cifar10", "cifar100"):
+        if data not in ("file", "images", "mnist", "fashion-mnist", "cifar10", "cifar100", *fetched):
             yield {"data": data, "rounds": 4, **({"tasks": "0-5"} if data in several else {})}
     yield {"data": f"file:{EXAMPLES / 'stations'},target=ozone", "ranks": 4, "held_out": 0.0}
     digits = {"data": "digits", "rounds": 4}

@@ -1,4 +1,4 @@
-"""The commands that describe components and check settings."""
+"""The commands that describe components, check settings and fetch data."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import click
 
 from dmtl.cli.options import Sectioned, experiment, reader
 
-__all__ = ["check", "doctor", "list_components", "show", "topology"]
+__all__ = ["check", "doctor", "fetch", "list_components", "show", "topology"]
 
 
 @click.command("list")
@@ -38,6 +38,25 @@ def show(name: str, kind: str | None) -> None:
     from dmtl.cli.show import print_page
 
     print_page(name, kind)
+
+
+@click.command()
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+def fetch(names: tuple[str, ...]) -> None:
+    """Download a benchmark data set for --data.
+
+    NAME is school, landmine, computer-survey, parkinsons or wisdm. Its file is checked by its SHA-256, and kept in the
+    folder $DMTL_CACHE, by default ~/.cache/dmtl. The command prints the authors and the terms of use.
+    """
+    import dmtl.data
+    from dmtl.core.errors import ConfigError
+    from dmtl.experiment._aliases import describe_absent, find_alias
+
+    for name in names:
+        if absent := describe_absent("data", name):
+            raise ConfigError(absent)
+        alias = find_alias("data", name, dmtl.data.COMPONENTS["data"])
+        dmtl.data.fetch(alias.component if alias else name)
 
 
 @click.command(cls=Sectioned)
