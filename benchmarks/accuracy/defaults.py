@@ -3,8 +3,8 @@
     python benchmarks/accuracy/defaults.py --data FOLDER [--tune] [--methods trace-norm mocha]
         [--sets exam school] [--jobs 2]
 
-FOLDER has the folders school, landmine and watch, each with one .npz file of the arrays X, y and task, and for watch
-also recording. convert.py makes the first two. Without FOLDER these sets are left out. There are eight tasks each
+FOLDER has the folder watch, with one .npz file of the arrays X, y, task and recording. Without it that set is left
+out, and so are school and landmine unless they have been fetched. There are eight tasks each
 on a ring, and nothing else is given. 'small' has tasks of ten rows and ten features. A cell has the mean test error of
 the tasks: RMSE, relative to the deviation of the test targets, or the share of wrong classes. * marks a run whose ranks
 had not converged, 0 one with a model of zeros, - one that the method refuses, and 'slow' one that took too long.
@@ -30,6 +30,7 @@ import numpy as np
 import dmtl
 from dmtl.algorithms.wrappers.until import Until
 from dmtl.core.errors import DmtlError
+from dmtl.data._published import is_fetched
 from dmtl.experiment.registry import names
 from dmtl.runtime.simulated import run_nodes
 
@@ -84,21 +85,18 @@ class Cell(NamedTuple):
 
 
 def prepared(folder: Path, scratch: Path) -> dict[str, dict[str, Any]]:
-    """Return the settings of all data sets that there are, those of the folder as files in ``scratch``."""
+    """Return the settings of all data sets that there are; that of the folder becomes a file in ``scratch``."""
     sets = {name: settings for name, settings in SETS.items() if settings}
+    for name, source in (("school", "school"), ("land mines", "landmine")):
+        if is_fetched(source):
+            sets[name] = {"data": source, "tasks": f"0-{TASKS - 1}"}
     if folder.is_dir():
-        for name, source, features in (
-            ("school", "school", 27),
-            ("watch", "watch", 111),
-            ("land mines", "landmine", 9),
-        ):
-            with np.load(next((folder / source).glob("*.npz"))) as file:
-                x, y, task = file["X"][:, :features].astype(float), file["y"].astype(float), file["task"].astype(int)
-                group = file["recording"] if name == "watch" else np.arange(len(y))
-            y = (y == EXERCISE).astype(int) if name == "watch" else y.astype(int) if name == "land mines" else y
-            kept = task < TASKS
-            np.savez(scratch / f"{source}.npz", x=x[kept], y=y[kept], task=task[kept], group=group[kept])
-            sets[name] = {"data": {"name": "file", "path": str(scratch / f"{source}.npz")}}
+        with np.load(next((folder / "watch").glob("*.npz"))) as file:
+            rows = file["task"] < TASKS
+            arrays = {"x": file["X"][:, :111].astype(float), "y": 1 * (file["y"] == EXERCISE), "task": file["task"]}
+            arrays["group"] = file["recording"]
+        np.savez(scratch / "watch.npz", **{key: array[rows] for key, array in arrays.items()})
+        sets["watch"] = {"data": {"name": "file", "path": str(scratch / "watch.npz")}}
     return {name: sets[name] for name in SETS if name in sets}
 
 

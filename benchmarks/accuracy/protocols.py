@@ -1,8 +1,8 @@
 """Five data sets of the multi-task literature: alone, by default, tuned, and by a central reference.
 
-    python benchmarks/accuracy/protocols.py --data FOLDER [--sets school survey] [--splits 10]
+    python benchmarks/accuracy/protocols.py [--data FOLDER] [--sets school survey] [--splits 10]
 
-further.md lists the files in FOLDER, and explains the table.
+It needs 'dmtl fetch school computer-survey landmine'. further.md lists the files in FOLDER, and explains the table.
 """
 
 from __future__ import annotations
@@ -23,12 +23,14 @@ from sklearn.preprocessing import StandardScaler
 
 import dmtl
 from benchmarks.harness import parser, require_data, say
+from dmtl.experiment.registry import find
 
 
 class Protocol(NamedTuple):
     """How a data set is measured."""
 
-    file: str
+    source: str
+    """The name of a set of dmtl, or a file in the folder."""
     measure: str
     method: str
     loss: str
@@ -36,23 +38,34 @@ class Protocol(NamedTuple):
 
 
 SETS = {
-    "school": Protocol("school/school", "% explained", "trace-norm", "least-squares", 2),
-    "survey": Protocol("computer_survey/computer_survey", "RMSE", "trace-norm", "least-squares", 2),
-    "landmine": Protocol("landmine/landmine", "AUC, %", "mean-regularised", "logistic", 2),
-    "vehicle": Protocol("vehicle/vehicle", "% error", "mocha:relations=learned", "hinge", 2),
-    "har": Protocol("har/har_features561", "% error", "mocha:relations=learned", "hinge", 1),
+    "school": Protocol("school", "% explained", "trace-norm", "least-squares", 2),
+    "survey": Protocol("computer-survey", "RMSE", "trace-norm", "least-squares", 2),
+    "landmine": Protocol("landmine", "AUC, %", "mean-regularised", "logistic", 2),
+    "vehicle": Protocol("vehicle/vehicle.npz", "% error", "mocha:relations=learned", "hinge", 2),
+    "har": Protocol("har/har_features561.npz", "% error", "mocha:relations=learned", "hinge", 1),
 }
 SITTING = 3
 
 
-def read_rows(name: str, folder: Path, split: int) -> tuple[Any, Any, Any, Any]:
+def read_arrays(source: str, folder: Path | None) -> Any:
+    """Return the arrays X, y and task of a set, and the standard splits of School if the folder has them."""
+    if source.endswith(".npz"):
+        return np.load(folder / source)
+    pool = find("data", source)().load(0, 0)
+    arrays = {"X": pool.x, "y": pool.y, "task": pool.task}
+    if source == "school" and folder and (path := folder / "school" / "school.npz").is_file():
+        arrays["split_train"] = np.load(path)["split_train"]
+    return arrays
+
+
+def read_rows(name: str, folder: Path | None, split: int) -> tuple[Any, Any, Any, Any]:
     """Return features, targets, tasks in ascending order, and which rows are for training."""
-    file = np.load(folder / f"{SETS[name].file}.npz")
+    file = read_arrays(SETS[name].source, folder)
     rng = np.random.default_rng([1, split])
     if name == "survey":
         products = np.concatenate([[*rng.choice(16, 8, replace=False), *range(16, 20)] for _ in range(180)])
         tasks = np.arange(180).repeat(12)
-        return 1.0 * file["design"][products, 1:], 1.0 * file["rating"][tasks, products], tasks, products < 16
+        return file["X"][products, 1:], file["y"][20 * tasks + products], tasks, products < 16
     order = file["task"].argsort(kind="stable")
     _, tasks, counts = np.unique(file["task"][order], return_inverse=True, return_counts=True)
     share = 0.2 if name == "landmine" else 0.75
@@ -108,7 +121,7 @@ def predict_centrally(rows: Any, loss: str) -> Any:
     return predictions[max(predictions)]
 
 
-def measure_split(name: str, folder: Path, split: int) -> list[float]:
+def measure_split(name: str, folder: Path | None, split: int) -> list[float]:
     """Return the set's measure alone, centrally, by default and tuned."""
     protocol = SETS[name]
     rows = read_rows(name, folder, split)
@@ -130,13 +143,14 @@ def main() -> None:
     flags.add_argument("--sets", nargs="+", choices=SETS, default=[*SETS])
     flags.add_argument("--splits", type=int, help="default: as many as in further.md")
     given = flags.parse_args()
-    require_data(flags, given)
+    if any(SETS[name].source.endswith(".npz") for name in given.sets):
+        require_data(flags, given)
     warnings.simplefilter("ignore")
     print("| set | measure | method | splits | alone | central | default | tuned |\n" + "|---" * 8 + "|")
     for name in given.sets:
         protocol = SETS[name]
         splits = given.splits or protocol.splits
-        columns = np.transpose([measure_split(name, Path(given.data), split) for split in range(splits)])
+        columns = np.transpose([measure_split(name, given.data, split) for split in range(splits)])
         cells = [f"{column.mean():.2f}" + (f" ± {column.std(ddof=1):.2f}" if splits > 1 else "") for column in columns]
         print(f"| {name} | {protocol.measure} | `{protocol.method}` | {splits} | {' | '.join(cells)} |", flush=True)
 

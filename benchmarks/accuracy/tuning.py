@@ -1,8 +1,8 @@
 """Measure --tune against the best strength in hindsight, and the features that screened penalties select.
 
-    python benchmarks/accuracy/tuning.py --data FOLDER [--seeds 30 31] [--slow]
+    python benchmarks/accuracy/tuning.py [--seeds 30 31] [--slow]
 
-FOLDER is that of robustness/screened.py. further.md explains the tables.
+It needs 'dmtl fetch school computer-survey'. further.md explains the tables.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 import numpy as np
 
 import dmtl
-from benchmarks.harness import parser, require_data
+from benchmarks.harness import parser
 from benchmarks.robustness.screened import BYZANTINE, GRAPHS, HONEST, RANKS, RECORD_ATTACKS, draw_rows, run
 from dmtl.data import Dataset
 from dmtl.experiment.specs import make
@@ -41,9 +41,9 @@ SAME_MINIMISER = {"smtl": "trace-norm", "mocha": "dmtrl", "pmtl": "dmtrl"}
 """A faster method for the search in hindsight."""
 
 
-def draw_tasks(name: str, folder: Path, seed: int) -> Any:
+def draw_tasks(name: str, seed: int) -> Any:
     """Return the rows of ``draw_rows``. Classes are the signs of its targets."""
-    x, y, count = draw_rows(name.removesuffix(" classes"), folder, seed, RANKS)
+    x, y, count = draw_rows(name.removesuffix(" classes"), seed, RANKS)
     return x, 1 * (y > 0) if name.endswith("classes") else y, count
 
 
@@ -92,16 +92,15 @@ def print_selection(draws: list[Any]) -> None:
 
 def main() -> None:
     """Print the tables."""
-    flags = parser(__doc__, data=True)
+    flags = parser(__doc__)
     flags.add_argument("--seeds", type=int, nargs="+", default=[30, 31])
     flags.add_argument("--slow", action="store_true", help="tune the five methods with slow solvers instead")
     flags.add_argument("--methods", nargs="+", help="tune only these of the methods")
     given = flags.parse_args()
-    require_data(flags, given)
     warnings.simplefilter("ignore")
 
     def draw(name: str) -> list[Any]:
-        return [draw_tasks(name, Path(given.data), seed) for seed in given.seeds]
+        return [draw_tasks(name, seed) for seed in given.seeds]
 
     if not given.slow:
         print_selection(draw("sparse"))

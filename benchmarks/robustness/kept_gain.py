@@ -2,7 +2,7 @@
 
     python benchmarks/robustness/kept_gain.py [--data FOLDER] [--parts alone server auto others] [--sets exam groups]
 
-dmtl/study/kept.py has the rules. Without --data only sets that need no file are measured.
+dmtl/study/kept.py has the rules. Without --data it measures the sets that are fetched or need no file.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from benchmarks.harness import ONE_THREAD, parser
 from benchmarks.robustness.server import Server
 from dmtl.algorithms._auto.alone import learn_alone
+from dmtl.data._published import is_fetched
 from dmtl.study.board import NONE, Board, Errors
 from dmtl.study.kept import ALONE, BLIND, BOARD_SEEDS, CENTRAL, KEPT, built, error_of, measured
 from dmtl.study.related import SETS, related
@@ -57,7 +58,7 @@ def main() -> None:
     flags.add_argument("--jobs", type=int, default=os.cpu_count())
     given = flags.parse_args()
     os.environ.update(ONE_THREAD)
-    names = [name for name in given.sets if given.data or not SETS[name].in_file]
+    names = [name for name in given.sets if given.data or not SETS[name].in_file or is_fetched(name)]
     for part, row, measure in (("alone", ALONE, measure_alone), ("server", CENTRAL, measure_server)):
         for name in names if part in given.parts else ():
             with ProcessPoolExecutor(given.jobs) as pool:

@@ -1,9 +1,8 @@
 """Measure gossip and primal-dual methods with --screen auto, which personalises their models.
 
-    python benchmarks/robustness/personalised.py --data FOLDER [--parts methods others lengths time]
+    python benchmarks/robustness/personalised.py [--parts methods others lengths time]
 
-FOLDER holds school/school.npz and landmine/landmine.npz (X, y, task), and computer_survey/computer_survey.npz (design,
-rating). further.md explains the tables.
+It needs 'dmtl fetch school landmine computer-survey'. further.md explains the tables.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 import numpy as np
 
 import dmtl
-from benchmarks.harness import parser, require_data, say, table
+from benchmarks.harness import parser, say, table
 from benchmarks.robustness.personalised_sets import SETS, write_tasks
 from benchmarks.robustness.screened import BYZANTINE, GRAPHS
 from dmtl.experiment.plan import plan_for_runner
@@ -68,7 +67,7 @@ def measure_worst(draws: Sequence[Settings], attacks: Sequence[str], **settings:
 
 def draw_set(name: str, given: Namespace, seeds: int) -> list[Settings]:
     """Return the settings that read each draw of a set."""
-    return [write_tasks(name, given.data, seed, given.scratch / f"{name[:3]}{seed}.npz") for seed in range(seeds)]
+    return [write_tasks(name, seed, given.scratch / f"{name[:3]}{seed}.npz") for seed in range(seeds)]
 
 
 def compare_methods(given: Namespace) -> str:
@@ -144,12 +143,11 @@ def main() -> None:
         "lengths": compare_lengths,
         "time": compare_times,
     }
-    flags = parser(__doc__, data=True)
+    flags = parser(__doc__)
     flags.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
     flags.add_argument("--seeds", type=int, default=2)
     flags.add_argument("--rounds", type=int, default=40)
     given = flags.parse_args()
-    require_data(flags, given)
     warnings.simplefilter("ignore")
     with TemporaryDirectory() as folder:
         given.scratch = Path(folder)

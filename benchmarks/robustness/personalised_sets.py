@@ -27,20 +27,16 @@ SETS = (*CLUSTERS, *REAL)
 
 
 @cache
-def read_source(name: str, folder: Path) -> tuple[Any, Any, Any]:
+def read_source(name: str) -> tuple[Any, Any, Any]:
     """Return the features, the target and the task of each row."""
     if name == "survey":
-        file = np.load(folder / "computer_survey" / "computer_survey.npz")
-        people, computers = np.indices(file["rating"].shape).reshape(2, -1)
-        return file["design"][computers, 1:], file["rating"].ravel(), people
-    if name in ("School", "Landmine"):
-        file = np.load(folder / name.lower() / f"{name.lower()}.npz")
-        return file["X"], file["y"], file["task"]
+        pool = dmtl.data.ComputerSurvey().load(TASKS, 0)
+        return pool.x[:, 1:], pool.y, pool.task
     pool = getattr(dmtl.data, "Hsb82" if name == "HSB" else name)().load(TASKS, 0)
     return pool.x, pool.y > np.median(pool.y) if name in CLASSES else pool.y, pool.task
 
 
-def write_tasks(name: str, folder: Path, seed: int, path: Path) -> dict[str, str]:
+def write_tasks(name: str, seed: int, path: Path) -> dict[str, str]:
     """Write one draw of a set to ``path``, and return the settings that read it."""
     rng = np.random.default_rng(seed)
     training, testing = REAL.get(name, (25, 100))
@@ -50,7 +46,7 @@ def write_tasks(name: str, folder: Path, seed: int, path: Path) -> dict[str, str
         x = rng.normal(size=(len(task), 30))
         y = rng.normal(np.vecdot(x, centres[task % CLUSTERS[name]] + 0.3 * deviations[task]), 0.5)
     else:
-        features, targets, owners = read_source(name, folder)
+        features, targets, owners = read_source(name)
         large = rng.permutation(np.flatnonzero(np.bincount(owners) >= training + testing))[:TASKS]
         rows = np.concatenate([rng.permutation(np.flatnonzero(owners == one))[: training + testing] for one in large])
         x = features[rows].astype(float)

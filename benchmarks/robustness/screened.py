@@ -1,9 +1,8 @@
 """Measure penalties with --screen auto, beside a Byzantine fifth.
 
-    python benchmarks/robustness/screened.py --data FOLDER [--methods trace-norm dmtrl]
+    python benchmarks/robustness/screened.py [--methods trace-norm dmtrl]
 
-FOLDER holds school/school.npz (X, y, task) and computer_survey/computer_survey.npz (design, rating). further.md
-explains the table.
+It needs 'dmtl fetch school computer-survey'. further.md explains the table.
 """
 
 from __future__ import annotations
@@ -21,7 +20,8 @@ import networkx as nx
 import numpy as np
 
 import dmtl
-from benchmarks.harness import parser, require_data, say, table
+from benchmarks.harness import parser, say, table
+from dmtl.data import ComputerSurvey, School
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.runner import Runner
 
@@ -48,20 +48,20 @@ ROUNDS = 100
 LEAST_GAIN = 0.05
 
 
-def draw_rows(name: str, folder: Path, seed: int, tasks: int) -> tuple[Any, Any, int]:
+def draw_rows(name: str, seed: int, tasks: int) -> tuple[Any, Any, int]:
     """Return features (tasks, rows, p), targets (tasks, rows), and how many of the rows are for training."""
     rng = np.random.default_rng(seed)
     if name == "School":
-        file = np.load(folder / "school" / "school.npz")
-        task = file["task"]
+        pool = School().load(0, 0)
+        task = pool.task
         schools = rng.choice(np.flatnonzero(np.bincount(task) >= 100), tasks, replace=False)
         rows = np.array([rng.choice(np.flatnonzero(task == school), 100, replace=False) for school in schools])
-        return standardise(file["X"][:, :27])[rows], standardise(file["y"])[rows], 20
+        return standardise(pool.x[:, :27])[rows], standardise(pool.y)[rows], 20
     if name == "survey":
-        file = np.load(folder / "computer_survey" / "computer_survey.npz")
-        ratings = rng.permutation(standardise(file["rating"].ravel()).reshape(-1, 20))[:tasks]
+        pool = ComputerSurvey().load(0, 0)
+        ratings = rng.permutation(standardise(pool.y).reshape(-1, 20))[:tasks]
         rows = rng.random(ratings.shape).argsort(axis=1)
-        return 1.0 * file["design"][rows, 1:], np.take_along_axis(ratings, rows, 1), 10
+        return pool.x[rows, 1:], np.take_along_axis(ratings, rows, 1), 10
     noise = rng.normal(size=(tasks, 30))
     centres = rng.normal(size=(3, 30))
     models = {
@@ -123,12 +123,12 @@ def measure(method: str, rows: tuple[Any, Any, int], graph: nx.Graph) -> dict[st
     return {name: total / sums["alone"] for name, total in sums.items()}
 
 
-def summarise(method: str, name: str, folder: Path) -> list[str]:
+def summarise(method: str, name: str) -> list[str]:
     """Return the cells of one method on one set."""
     graphs = []
     attacked = []
     for seed, graph in enumerate(GRAPHS.values()):
-        errors = measure(method, draw_rows(name, folder, seed, RANKS), graph)
+        errors = measure(method, draw_rows(name, seed, RANKS), graph)
         errors["worst"] = max(errors[attack] for attack in RECORD_ATTACKS)
         graphs.append(errors)
         attacked.append(f"{errors['worst']:.2f}")
@@ -141,9 +141,9 @@ def summarise(method: str, name: str, folder: Path) -> list[str]:
     return [f"{uncut['unscreened']:.2f}", f"{uncut['screened']:.2f}", *attacked, f"{over_unscreened:.2f}", *kept]
 
 
-def compare_times(method: str, name: str, folder: Path) -> str:
+def compare_times(method: str, name: str) -> str:
     """Return the processor seconds with and without the screen, for 100 honest tasks."""
-    rows = draw_rows(name, folder, 0, 100)
+    rows = draw_rows(name, 0, 100)
     graph = nx.random_regular_graph(6, 100, seed=0)
     seconds = []
     for screen in ("auto", "average"):
@@ -155,16 +155,15 @@ def compare_times(method: str, name: str, folder: Path) -> str:
 
 def main() -> None:
     """Print the table."""
-    flags = parser(__doc__, data=True)
+    flags = parser(__doc__)
     flags.add_argument("--methods", nargs="+", choices=PENALTIES, default=list(PENALTIES))
     given = flags.parse_args()
-    require_data(flags, given)
     warnings.simplefilter("ignore")
     lines = []
     for method in given.methods:
         for name in (PENALTIES[method], "School", "survey"):
-            cells = summarise(method, name, given.data)
-            seconds = compare_times(method, name, given.data) if name == PENALTIES.get(method) else ""
+            cells = summarise(method, name)
+            seconds = compare_times(method, name) if name == PENALTIES.get(method) else ""
             lines.append([f"`{method}`", name, *cells, seconds])
             say(" ".join(lines[-1]))
     head = ["method", "set", "no screen", "screened", *(f"attacked: {name}" for name in GRAPHS), "over no screen"]

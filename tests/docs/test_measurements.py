@@ -7,13 +7,10 @@ import re
 import shlex
 import subprocess
 import sys
-from pathlib import Path
 
 import numpy as np
 import pytest
-from scipy.io import savemat
 
-from dmtl.study.related import rows_of
 from tests.support.pages import ROOT
 
 SECTIONS = {
@@ -69,17 +66,6 @@ def test_a_table_is_what_its_script_prints(script, tmp_path):
         [row[:3] for row in rows(text) if len(row) > 1] for text in (section, printed(script, arguments, tmp_path))
     )
     np.testing.assert_allclose(shown, found[: len(shown)], rtol=0.01)
-
-
-def test_a_published_file_becomes_the_rows_that_the_board_reads(tmp_path):
-    rng, cells = np.random.default_rng(0), np.empty((2, 1, 2), object)
-    for task, count in enumerate((15000, 362)):
-        cells[:, 0, task] = rng.integers(0, 99, (count, 28)), rng.integers(0, 70, (count, 1))
-    savemat(tmp_path / "school.mat", {"X": cells[0], "Y": cells[1]})
-    assert "landmine: there is no" in printed("accuracy/convert", [".", "data"], tmp_path)
-    x, y, task = rows_of("school", str(Path(tmp_path, "data")))
-    np.testing.assert_array_equal(x[task == 1], cells[0, 0, 1][:, :27])
-    np.testing.assert_array_equal(y[task == 0], cells[1, 0, 0][:, 0])
 
 
 @pytest.mark.slow
