@@ -48,8 +48,6 @@ METHODS = {
     "empirical-bayes": ("push", "forge:aim=pull", LEAD),
 }
 """Each method, with its screen after a slash, and the attacks that it meets."""
-LOCAL_MODELS = (("local:best=true", "common"), ("local:best=true", "own"), ("local", "common"))
-"""The method and the scale of each way to learn alone. The best on the test rows is the reference."""
 LENGTHS = (2, 5, 10, 30)
 HEAD = ("seed", "method", "topology", "share", "attack", "rounds", "ratio", "before personalising")
 
@@ -94,8 +92,7 @@ def measure_errors(settings: Settings, attackers: list[int]) -> np.ndarray:
 def measure_draw(data: Settings) -> Iterator[list[str]]:
     """Yield the row of each run on one draw of the tasks."""
     order = np.random.default_rng(data["seed"]).permutation(RANKS).tolist()
-    local_runs = (data | {"algorithm": method, "standardise": scale} for method, scale in LOCAL_MODELS)
-    local_errors = np.array([[rank["test_rmse"] for rank in evaluate(run, ())] for run in local_runs])
+    local_errors = [rank["test_rmse"] for rank in evaluate(data | {"algorithm": "local:best=true"}, ())]
     for method, topology, share, attack, rounds in list_runs():
         attackers = sorted(order[: RANKS * share // 100])
         algorithm, _, screen = method.partition("/")
@@ -104,7 +101,7 @@ def measure_draw(data: Settings) -> Iterator[list[str]]:
             settings["screen"] = screen
         if attackers:
             settings["byzantine"] = [{"ranks": attackers, "attack": attack}]
-        alone = np.delete(local_errors, attackers, axis=1).mean(axis=1).min()
+        alone = np.delete(local_errors, attackers).mean()
         ratios = measure_errors(settings, attackers) / alone
         label = {IMPOSTORS: "impostors", LEAD: "lead"}.get(attack, attack)
         yield [*map(str, (data["seed"], method, topology, share, label, rounds)), *(f"{one:.4g}" for one in ratios)]
