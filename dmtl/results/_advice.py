@@ -7,30 +7,57 @@ from typing import Any
 
 import msgspec
 
+from dmtl.experiment._defence._neural_screen import NETWORK_LOSSES
 from dmtl.experiment.config import Planning
 from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_variant
 from dmtl.experiment.termination import certifies
 from dmtl.formats.settings import FIRST_FORMAT_WITH_PLANNING, format_of
 from dmtl.legacy._unrecorded_plans import could_personalise
-from dmtl.results.baseline import LINEAR_LOSSES
+from dmtl.results.baseline import LINEAR_LOSSES, learns_alone
 
-__all__ = ["advise_on_loss", "advise_on_one_model"]
+__all__ = ["advise_on_loss", "advise_on_network", "advise_on_one_model", "advise_on_strength"]
 
 _REMEDIES = dict.fromkeys(("dmtrl", "pmtl"), "a lower strength, which --tune chooses") | {
     "dsml": "dsml:threshold=0, which keeps all features"
 }
 _ONE_MODEL = next(family.members for family in FAMILIES["algorithm"] if family.name == "one model")
+_LOSSES_WITH_AUTO_STRENGTH = ("least-squares",)
+"""The losses for which ``laplacian:strength=auto`` is advised."""
 
 
 def advise_on_loss(config: Mapping[str, Any], is_attacked: bool, is_screened: bool, is_directed: bool = False) -> str:
     """Return the likely reason and the options that may help, given the stored settings; empty if none are known."""
     if config.get("algorithm", {}).get("name") in ("mixed-model", "empirical-bayes"):
         return ""
-    advice = _advise_on_method(config, is_attacked, is_screened)
+    lacks_screen = is_attacked and not is_screened
+    advice = advise_on_strength(config, lacks_screen) or _advise_on_method(config, is_attacked, is_screened)
     if is_directed or not _suits_empirical_bayes(config):
         return advice
     opening = f"{advice} Or try" if advice else "Try"
     return f"{opening} --algorithm empirical-bayes, which sends 36 models in a message, but only to neighbours."
+
+
+def advise_on_strength(config: Mapping[str, Any], lacks_screen: bool = False) -> str:
+    """Return the advice for a run of ``laplacian`` that could have chosen its own strength, or an empty string."""
+    algorithm = config.get("algorithm", {})
+    if algorithm.get("name") != "laplacian" or algorithm.get("strength") == "auto" or config.get("stream"):
+        return ""
+    if (config.get("task") or {}).get("name") not in _LOSSES_WITH_AUTO_STRENGTH:
+        return ""
+    options = " --screen auto" * lacks_screen + " without --tune" * bool(config.get("tune"))
+    return f"Try --algorithm laplacian:strength=auto{options}, which learns how much to take from the neighbours."
+
+
+def advise_on_network(config: Mapping[str, Any]) -> str:
+    """Return the way out of a bad result of a neural network, or an empty string for any other run.
+
+    ``auto`` learns a model for each task, so it is not advised where all ranks are scored on a common test set.
+    """
+    is_network = (config.get("task") or {}).get("name") in NETWORK_LOSSES
+    is_tried = config.get("algorithm", {}).get("name") == "median-pull" or learns_alone(config)
+    if not is_network or is_tried or config.get("test_set") == "common" or config.get("stream"):
+        return ""
+    return "For a neural network, try --algorithm auto, which keeps a model for each task and withstands steady pulls."
 
 
 def advise_on_one_model(config: Mapping[str, Any], is_directed: bool) -> str:

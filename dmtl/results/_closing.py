@@ -10,10 +10,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from statistics import fmean
 
+from dmtl.results._advice import advise_on_network
 from dmtl.results._defence import find_isolated
 from dmtl.results._defence_table import Defence, name_sites
 from dmtl.results._harm import average_influences
 from dmtl.results.ending import Ending
+from dmtl.results.files import read_settings
 from dmtl.results.report.formatting import number
 
 __all__ = ["list_closing_lines"]
@@ -25,14 +27,24 @@ def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None) ->
     if not defence and ending.may_be_isolated:
         isolation = find_isolated(folder)
     warning = ending.risen or ending.unconverged
+    way_out = advise_on_network(read_settings(folder)) if _may_be_ruined(defence) else ""
     texts = [
         *ending.list_figures(),
         *(_describe_defence(defence) if defence else ()),
         ending.following or isolation,
         f"warning: {warning}" if warning else "",
         ending.advice,
+        "" if way_out in ending.advice else way_out,
     ]
     return [text for text in texts if text]
+
+
+def _may_be_ruined(defence: Defence | None) -> bool:
+    """Return whether an attack has done harm, or is not bounded and was not measured."""
+    if defence is None:
+        return False
+    is_unbounded = defence.verdict in ("not bounded", "undefended")
+    return defence.harm == "harmful" or (is_unbounded and defence.harm == "unknown")
 
 
 def _describe_defence(defence: Defence) -> Iterator[str]:

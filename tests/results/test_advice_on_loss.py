@@ -1,8 +1,9 @@
-"""A run that has lost to learning alone is pointed to 'empirical-bayes' only where that can take its place."""
+"""A bad result is pointed to another method or setting, but only where that can take its place."""
 
 import pytest
 
-from dmtl.results._advice import advise_on_loss
+from dmtl.results._advice import advise_on_loss, advise_on_network
+from tests.support import commands
 
 STORED = {"algorithm": {"name": "laplacian"}, "task": {"name": "logistic"}, "personalise": True}
 
@@ -25,3 +26,58 @@ def test_linear_tasks_are_advised_empirical_bayes_with_its_cost(is_attacked):
 )
 def test_other_runs_are_not(change):
     assert "empirical-bayes" not in advise_on_loss(STORED | change, True, True)
+
+
+REGRESSION = {"algorithm": {"name": "laplacian", "strength": 1.0}, "task": {"name": "least-squares"}}
+NETWORK = {"algorithm": {"name": "diffusion"}, "task": {"name": "mlp"}}
+
+
+@pytest.mark.parametrize(("is_attacked", "is_screened"), [(False, False), (False, True), (True, False), (True, True)])
+def test_a_fixed_strength_is_advised_the_automatic_one_and_a_missing_screen(is_attacked, is_screened):
+    advice = advise_on_loss(REGRESSION, is_attacked, is_screened)
+    assert advice.startswith("Try --algorithm laplacian:strength=auto")
+    assert ("--screen auto" in advice) == (is_attacked and not is_screened)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"algorithm": {"name": "laplacian", "strength": "auto"}},
+        {"algorithm": {"name": "network-lasso", "strength": 1.0}},
+        {"task": {"name": "hinge"}},
+        {"stream": 1},
+    ],
+)
+def test_the_automatic_strength_is_not_advised_where_it_was_tried_or_cannot_run(change):
+    assert "strength=auto" not in advise_on_loss(REGRESSION | change, False, True)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"algorithm": {"name": "median-pull"}},
+        {"algorithm": {"name": "local"}},
+        {"task": {"name": "logistic"}},
+        {"test_set": "common"},
+        {"stream": 1},
+    ],
+)
+def test_the_method_for_networks_is_not_advised_where_it_was_tried_or_does_not_suit(change):
+    assert "--algorithm auto" in advise_on_network(NETWORK)
+    assert not advise_on_network(NETWORK | change)
+
+
+@pytest.mark.parametrize(
+    ("options", "is_advised"),
+    [
+        ("--byzantine 2 --attack sign-flip", True),
+        ("--byzantine 2 --attack sign-flip --screen auto --no-twin", True),
+        ("--byzantine 2 --attack silent", False),
+        ("", False),
+    ],
+)
+def test_the_last_lines_of_a_harmed_network_name_the_way_out(options, is_advised, tmp_path):
+    run = "run --data digits --loss mlp:hidden=8 --algorithm diffusion:0.3 --ranks 5 --topology complete --rounds 30"
+    done = commands.dmtl(*run.split(), *options.split(), "--out", str(tmp_path))
+    assert done.code == 0, done.stderr
+    assert ("try --algorithm auto" in " ".join(done.stderr.split())) == is_advised
