@@ -22,10 +22,12 @@ __all__ = [
     "FIRST_FORMAT_WITH_LASTING_PULL",
     "FIRST_FORMAT_WITH_LIMITED_WEIGHTS",
     "FIRST_FORMAT_WITH_MATCHED_CELLS",
+    "FIRST_FORMAT_WITH_ONE_BASELINE",
     "FIRST_FORMAT_WITH_RARE_EVENTS",
     "FIRST_FORMAT_WITH_SAMPLES",
     "FIRST_FORMAT_WITH_SELECTION",
     "FIRST_FORMAT_WITH_SHARED_ROWS",
+    "FIRST_FORMAT_WITH_STATED_TARGETS",
     "FIRST_FORMAT_WITH_SUMMARIES",
     "FIRST_FORMAT_WITH_TASK_DIGESTS",
     "FIRST_FORMAT_WITH_TRUST",
@@ -60,6 +62,10 @@ FIRST_FORMAT_WITH_T_TESTS = 5
 """Before it, the stars in the table of a study came from another test."""
 FIRST_FORMAT_WITH_BEST_ALONE = 7
 """Before it, a study did not compare with the best local model."""
+FIRST_FORMAT_WITH_ONE_BASELINE = 11
+"""Before it, learning alone had the scale of the run beside it."""
+FIRST_FORMAT_WITH_STATED_TARGETS = 11
+"""Before it, only a loss of counts decided whether the whole numbers in a table are classes."""
 FIRST_FORMAT_WITH_HONEST_RANK = 8
 """Before it, all ranks of a run could be Byzantine."""
 FIRST_FORMAT_WITH_TUNING_FOLDS = 8
