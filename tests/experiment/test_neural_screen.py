@@ -69,6 +69,13 @@ def test_no_guarantee_is_stated():
     assert any("beyond the guarantee" in warning for warning in attacked.warnings)
 
 
+@pytest.mark.parametrize("screen", ["auto", "median"])
+@pytest.mark.parametrize("test_set", ["own", "common"])
+def test_an_attacked_network_is_advised_the_automatic_method_unless_it_needs_a_common_model(screen, test_set):
+    attacked = plan(byzantine="1,2", screen=screen, test_set=test_set)
+    assert any("--algorithm auto" in warning for warning in attacked.warnings) == (test_set == "own")
+
+
 def test_given_tasks_get_the_same_screen():
     tasks = [node.task for node in plan().nodes(range(10))]
     config = dmtl.load({key: SETTINGS[key] for key in ("algorithm", "topology", "rounds", "screen")})

@@ -9,8 +9,8 @@ from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method
 from dmtl.experiment._checked_run import Plan, settings_of, tasks_of, vary, with_settings
-from dmtl.experiment._decisions import Settings
-from dmtl.experiment._defence._neural_screen import choose_neural_screen
+from dmtl.experiment._decisions import Settings, has_auto_screen
+from dmtl.experiment._defence._neural_screen import NETWORK_LOSSES, choose_neural_screen
 from dmtl.experiment._defence.auto_screen import (
     JUDGING_SCREEN,
     Judging,
@@ -40,17 +40,17 @@ def decide_screen(
     """
     if not is_auto(settings.request):
         plan = complete_plan(settings)
-        guarantee = assess_guarantee(plan) if plan.byzantine else Guarantee()
-        return _add_guarantee(plan, guarantee, "--screen auto looks for one that holds.")
+        guarantee = assess_guarantee(plan) if plan.byzantine or has_auto_screen(settings.request) else Guarantee()
+        return _add_guarantee(plan, guarantee, _advise_on_network(plan) or "--screen auto looks for one that holds.")
     if parts := choose_neural_screen(settings.config, method, situation):
         plan = complete_plan(settings.spell_out(screen=[*settings.config.screen[:-1], *parts]))
         guarantee = assess_guarantee(plan)
-        advice = "For a neural network, --screen auto chooses by measured errors."
+        advice = _advise_on_network(plan) or "For a neural network, --screen auto chooses by measured errors."
     else:
         judging = Judging.SOUND if situation.can_hold_out else Judging.IMPOSSIBLE
         screen, plan, guarantee = _try_candidates(settings, method, situation, judging, complete_plan)
         parts = [screen]
-        advice = "No other screen has a bound here."
+        advice = _advise_on_network(plan) or "No other screen has a bound here."
     if parts[-1]["name"] == "average":
         settings = settings_of(plan).decide("screen", plan.config.screen, "the method does not use a screen.")
     else:
@@ -105,6 +105,13 @@ def _add_guarantee(plan: Plan, guarantee: Guarantee, advice: str) -> Plan:
     elif plan.byzantine and guarantee.weakness and guarantee.holds_per_round:
         warnings += (mark(Kind.UNBOUNDED, f"{BEYOND}{guarantee.weakness}. {advice}"),)
     return vary(plan, warnings=warnings, guarantee=guarantee.bound, weakness=guarantee.weakness)
+
+
+def _advise_on_network(plan: Plan) -> str:
+    """Return the way out for a neural network, or an empty string. That method does not learn a common model."""
+    if (plan.config.task or {}).get("name") not in NETWORK_LOSSES or plan.config.test_set == "common":
+        return ""
+    return "A steady pull can ruin a screened neural network, and --algorithm auto withstands it."
 
 
 def _spell(screen: Spec) -> str:

@@ -16,6 +16,7 @@ from dmtl.core.task import (
     Task,
 )
 from dmtl.core.types import Algorithm, Method, Needs, Screen
+from dmtl.experiment._defence.bounds import ends_personalised
 from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import DEFENDED_RELATIVES
@@ -189,6 +190,8 @@ def warn_of_exposure(
     name = config.algorithm["name"]
     if (byzantine or is_auto) and (exposure := method.exposure()):
         opening = "" if byzantine else "despite --screen auto, "
+        if ends_personalised(config):
+            opening = "until the last step personalises its models, "
         yield f"{opening}{name!r} {exposure}{_advise_defence(config, is_auto)}"
     if Needs.UNSCREENED in method.needs and not screen.linear:
         rule = config.screen[-1]["name"]
