@@ -159,6 +159,10 @@ class OwnRanks:
         """The processes that hold the ranks."""
         return self._collective
 
+    def has_answers(self, topic: str) -> bool:
+        """Return whether ``ask`` would answer without an exchange."""
+        return topic in self._known
+
     def assume(self, topic: str, fact: object) -> None:
         """Note an answer that all ranks are known to give, so that asking for it costs nothing."""
         self._known[topic] = [msgspec.msgpack.encode(fact)] * self.size
