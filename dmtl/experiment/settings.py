@@ -65,7 +65,7 @@ _IMAGE_SETS = ("images", "mnist", "fashion-mnist", "cifar10", "cifar100")
 _STATED_AS_ZERO = ("held_out", "curve_rows")
 """The settings whose default 0 leaves the choice to the planner, whereas a stated 0 asks for none of these rows."""
 _FETCHED_SETS = ("school", "landmine", "computer-survey", "parkinsons", "wisdm")
-"""These give way to any folder of the same name."""
+"""These give way to a folder of the same name, unless it is empty or holds results."""
 _FAULTS = ("attack", "poison")
 _COUNT = re.compile(r"[-+.\d\s]*|[-+.,\d\s%]*@.*|.*%\s*")
 """A text that is meant as a number or share of Byzantine ranks, perhaps with a mistake, and not as names."""
@@ -267,7 +267,11 @@ def _name_source(text: str) -> str:
     """Return a data source with its name, if it is a bare path to a file or folder, perhaps followed by settings."""
     name = text.partition(":")[0].strip()
     is_named = name in BUILTIN["data"] or name in names("data")  # The second opens a file of each installed package.
-    if is_named and not (text in (*_IMAGE_SETS, *_FETCHED_SETS) and Path(text).exists()):
+    is_path = text in (*_IMAGE_SETS, *_FETCHED_SETS) and Path(text).exists()
+    if is_path and text in _FETCHED_SETS:  # As after --data school --out school.
+        files = {file.name for file in Path(text).glob("[!.]*")}
+        is_path = bool(files) and files.isdisjoint(("config.toml", "study.json"))
+    if is_named and not is_path:
         return text
     from dmtl.data._images.layouts import holds_images  # These imports load the table readers.
     from dmtl.data.tables.formats import names_data
