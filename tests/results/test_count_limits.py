@@ -152,3 +152,15 @@ def test_the_limit_is_one_of_rates_and_hides_the_largest_count(unit):
 def test_flipped_counts_are_the_same_ones_in_reversed_order():
     data = make_data(np.zeros((4, 1)), np.array([3, 0, 20, 1]), np.zeros((0, 1)))
     assert reverse_counts(data, 1.0, np.random.default_rng(0)).y.tolist() == [1, 20, 0, 3]
+
+
+@pytest.mark.parametrize(("day", "is_wild"), [(14, False), (22, True)])
+def test_a_count_that_follows_a_trend_far_beyond_the_training_counts_has_a_warning(day, is_wild, tmp_path, recwarn):
+    days = np.tile(np.arange(13), 6)
+    counts = np.random.default_rng(0).poisson(np.exp(0.4 * days))
+    table = pd.DataFrame({"task": np.arange(78) // 26, "size": days, "y": counts, "test": np.arange(78) % 26 == 5})
+    model, _ = run(table, tmp_path, "--loss poisson --algorithm local:best=true")
+    predicted = model.predict(np.array([[3.0], [day]]), "0")
+    assert predicted[1] == pytest.approx(np.exp(0.4 * day), rel=0.4)
+    notes = [str(warning.message) for warning in recwarn]
+    assert any("1 of 2 rows are extrapolated" in note and "row 2" in note for note in notes) == is_wild
