@@ -77,6 +77,7 @@ SYNCHRONOUS = {
     "twice,10,100": FLOODS,
     "flood_right,400,100": FLOODS,
     "silent,10,100": QUIET,
+    "heartbeats,10,100": QUIET,
 }
 MORE_SYNCHRONOUS = {
     "empty,10,100": "",
@@ -91,7 +92,6 @@ MORE_SYNCHRONOUS = {
     "silent,1000000,8": QUIET,
     "stalls,1000000,8": QUIET,
     "deaf,1000000,8": QUIET,
-    "heartbeats,10,100": QUIET,
     "flood_heartbeats,400,100": (FLOODS, QUIET),
 }
 """modes in which nothing happens that does not happen in another one too, or that take long"""

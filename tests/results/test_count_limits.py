@@ -132,6 +132,16 @@ def test_the_limit_follows_significant_and_constant_columns_but_no_skewed_or_idl
     assert np.isfinite(find_limit(task.parts.train, 1e300 * model, True).pack()).all()
 
 
+def test_the_limit_does_not_hide_that_a_model_has_diverged():
+    rng = np.random.default_rng(0)
+    x = rng.uniform(1, 2, (30, 1))
+    data = replace(make_data(x, rng.poisson(5, 30), x), test_y=np.full(30, 5.0))
+    task = Poisson().build(data)
+    with np.errstate(all="ignore"):
+        assert task.evaluate(np.array([0.0, 50.0]))["test_rmse"] < 100
+        assert not task.evaluate(np.array([0.0, np.inf]))["test_rmse"] < 1e6
+
+
 def test_the_limit_does_not_follow_a_symmetric_size():
     rng = np.random.default_rng(0)
     x = rng.uniform(0, 3, (60, 1))

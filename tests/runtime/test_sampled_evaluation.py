@@ -92,6 +92,19 @@ def test_an_unfinished_run_says_that_its_error_is_sampled_and_resumes_with_the_s
     assert summary.series.error == pytest.approx(run(task="mlp:batch=64").history["test_error"].mean(axis=1))
 
 
+def test_a_run_that_halts_at_a_death_scores_its_final_models_on_all_rows():
+    plan = plan_for_runner(dmtl.Config(**SETTINGS, task="mlp:batch=64"))
+    with Runner(plan, history=True, progress=False) as runner:
+        runner.open()
+        runner.advance(45)
+        runner._deaths.stops = "rank 2 went missing in round 45"
+        outcome = runner.finish()
+    shorter = run(task="mlp:batch=64", rounds=45)
+    assert (outcome.reason, outcome.history["round"][-1]) == ("death", 45)
+    assert outcome.history["sampled_rows"][-2:, 0].tolist() == [200, 0]
+    assert np.array_equal(outcome.history["test_error"][-1], shorter.history["test_error"][-1])
+
+
 def test_a_short_study_has_curves_and_marks():
     options = "--data bars.npz --loss cnn --ranks 2 --test-set common --rounds 60 --seeds 1 --jobs 1"
     call(f"study {options} --over algorithm=diffusion,laplacian --out study")
