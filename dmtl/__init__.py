@@ -56,6 +56,8 @@ if TYPE_CHECKING:
     from dmtl.peer.spawn import spawn as spawn
     from dmtl.results._model.trained import Trained as Trained
     from dmtl.results._model.trained import load as load
+    from dmtl.study._api import StudyResult as StudyResult
+    from dmtl.study._api import run_study as run_study
 else:
     __getattr__, __dir__, __all__ = lazy(
         __name__,
@@ -95,6 +97,7 @@ else:
             "peer.spawn": ["spawn"],
             "results._model.trained": ["Trained", "load"],
             "api._fit": ["fit"],
+            "study._api": ["StudyResult", "run_study"],
             "api.simulate": ["Result", "simulate"],
             "api.estimators": ["MultiTaskClassifier", "MultiTaskRegressor"],
         },

@@ -37,7 +37,18 @@ from dmtl.results._verdict import Threat, judge_attack
 from dmtl.results.files import first_start, list_ranks, read_settings
 from dmtl.results.recorder import describe_defence
 
-__all__ = ["Event", "find_isolated", "judge_events", "judge_run", "list_events", "read_defence", "read_screen"]
+__all__ = [
+    "Event",
+    "MessageUse",
+    "find_isolated",
+    "judge_events",
+    "judge_run",
+    "list_events",
+    "read_defence",
+    "read_message_use",
+    "read_screen",
+    "tally_message_use",
+]
 
 _SUMMARY_METHOD = "mixed-model"
 """Only its last fit counts for the weights, and not its messages."""
@@ -93,6 +104,15 @@ class _Logs(NamedTuple):
     """The ranks whose events are missing or outdated."""
 
 
+class MessageUse(NamedTuple):
+    """What the logged rounds of a run show of the messages that honest ranks have used."""
+
+    isolated: int
+    """The number of honest ranks that have used no honest message."""
+    is_attack_unheard: bool
+    """Whether no valid message of a Byzantine rank has reached an honest one."""
+
+
 def read_screen(config: Mapping[str, Any], start: Mapping[str, Any]) -> str:
     """Return the names of the screens that have run, from the settings and the first event of a rank."""
     names = "+".join(spec["name"] for spec in config.get("screen", []))
@@ -140,6 +160,25 @@ def _withhold_verdict(screen: str, logs: _Logs) -> Defence:
 def find_isolated(folder: Path) -> str:
     """Return a clause on the ranks of a run that have used no honest message; empty if there are none."""
     return _describe_isolation(_read_logs(folder, read_settings(folder)))
+
+
+def read_message_use(folder: Path) -> MessageUse:
+    """Return the use of messages in a run that has a folder."""
+    return _summarise_use(_read_logs(folder, read_settings(folder)))
+
+
+def tally_message_use(plan: Plan, rounds: Mapping[int, Sequence[Mapping[str, Any]]]) -> MessageUse:
+    """Return the use of messages in a run without files; ``rounds`` are those of a TrustLog."""
+    events = list_events(plan, rounds, {}, ())
+    return _summarise_use(_tally_events(events.items(), plan.config.algorithm["name"], not plan.config.time_varying))
+
+
+def _summarise_use(logs: _Logs) -> MessageUse:
+    attackers = {rank for rank, start in logs.starts.items() if start.byzantine}
+    targets = {rank for rank, start in logs.starts.items() if attackers.intersection(start.sources)} - attackers
+    is_heard = any(reason != "invalid" for rank in attackers for reason in logs.tallies[rank].reasons)
+    is_unheard = bool(attackers and logs.used) and targets <= logs.used.keys() and not is_heard
+    return MessageUse(sum(used <= attackers for used in logs.used.values()), is_unheard)
 
 
 def _read_logs(folder: Path, config: Mapping[str, Any]) -> _Logs:

@@ -14,7 +14,7 @@ import numpy as np
 from dmtl._inputs.kinds import BEYOND_GUARANTEE, find_kind
 from dmtl.core.message_status import WORDS, worded
 from dmtl.core.node import Node, NodeState
-from dmtl.core.types import Inbox, Needs, Vec
+from dmtl.core.types import Algorithm, Inbox, Needs, Task, Vec
 from dmtl.experiment._alone import score_alone
 from dmtl.experiment._defence.cut_warnings import find_cut_off
 from dmtl.experiment._defence.powerless import find_powerless
@@ -26,13 +26,13 @@ from dmtl.formats.host_files import HostFiles
 from dmtl.formats.table import FORMAT
 from dmtl.legacy.keys import of_round
 from dmtl.results._defence_table import Influence
-from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, score_classes
+from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, ClassScores, score_classes
 from dmtl.results.claim import check_successor
 from dmtl.results.final import final_members
 from dmtl.results.folder import environment, writing
 from dmtl.tasks.rows import RowTask, weighted_sum
 
-__all__ = ["Recorder", "begin_all", "describe_defence", "finish_all", "observe", "record_all"]
+__all__ = ["Recorder", "begin_all", "describe_defence", "finish_all", "observe", "record_all", "score_test_rows"]
 
 
 class Recorder:
@@ -200,7 +200,10 @@ def finish_all(
 
     def end(recorder: Recorder, state: NodeState) -> dict[str, Any]:
         seconds = perf_counter() - recorder._began
-        results = _bound(recorder._node, state) | _score_test_rows(recorder._plan, recorder._node, state)
+        node = recorder._node
+        results: dict[str, Any] = _bound(node, state)
+        if scores := score_test_rows(recorder._plan, node.task, node.algorithm, state.model):
+            results["test_classes"] = msgspec.to_builtins(scores)
         if recorder._plan.config.tune:
             from dmtl.algorithms.wrappers._search_record import list_searches
 
@@ -215,20 +218,19 @@ def finish_all(
         files.log_all((state.view.rank, end(recorder, state)) for recorder, state in pairs)
 
 
-def _score_test_rows(plan: Plan, node: Node, state: NodeState) -> dict[str, Any]:
+def score_test_rows(plan: Plan, task: Task, algorithm: Algorithm[Any], state: Any) -> ClassScores | None:
     """Return log loss, AUC and calibration on a rank's test rows, if it predicts the probabilities of classes."""
-    task = node.task
     probabilistic = plan.pool.classes and (plan.config.task or {}).get("name") in PROBABILISTIC_LOSSES
     if not (probabilistic and isinstance(task, RowTask) and len(task.parts.test.y)):
-        return {}
-    models, shares = node.algorithm.predictors(state.model)
+        return None
+    models, shares = algorithm.predictors(state)
     with np.errstate(all="ignore"):  # A model under attack may overflow.
         probabilities = weighted_sum(shares, [task.predictions(model) for model in models])
     if not np.isfinite(probabilities).all():
-        return {}
+        return None
     test = task.parts.test
     labels = test.y.argmax(axis=1) if test.y.ndim == 2 else test.y > 0
-    return {"test_classes": msgspec.to_builtins(score_classes(probabilities, labels, test.weights))}
+    return score_classes(probabilities, labels, test.weights)
 
 
 def _bound(node: Node, state: NodeState) -> dict[str, float]:

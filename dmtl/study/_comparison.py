@@ -13,7 +13,7 @@ It also has the planner's decisions that overrule a stated value. These make a l
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
 from typing import Any, NamedTuple
 
@@ -30,11 +30,13 @@ from dmtl.study._training import BY_CURVATURE, OWN_SOLVER, summarise_training
 
 __all__ = [
     "NO_OUTLINE",
+    "Note",
     "Outline",
     "Planned",
     "describe_differences",
     "keep_varied",
     "list_replacements",
+    "name_concerned",
     "outline_config",
     "outline_run",
 ]
@@ -59,6 +61,18 @@ _UNCOMPARED = ("name", "out", "seed", "format", "force", "eval_every", "curve_ro
 """These change no model, or pair the runs, or have a mark of their own in each cell."""
 _MOST_VALUES = 4
 """Of more numbers than these, a sentence gives only the smallest and the largest."""
+_UNEQUAL_STEPS = 2
+"""The ratio of gradient steps from which a table prints them."""
+
+
+class Note(NamedTuple):
+    """A sentence on a table."""
+
+    text: str
+    is_essential: bool = True
+    """Whether it changes how the table must be read. The others are printed only if no file has them."""
+    setting: str = ""
+    """The setting in which it says that cells differ, if any."""
 
 
 class Planned(NamedTuple):
@@ -138,9 +152,9 @@ def list_replacements(outline: Outline) -> list[str]:
     return [*outline.get(_REPLACED, {}).values()]
 
 
-def describe_differences(runs: Sequence[Planned]) -> list[str]:
-    """Return a sentence for each setting in which the runs differ from what the user has said, or from each other."""
-    sentences = [*_describe_replacements(runs)]
+def describe_differences(runs: Sequence[Planned]) -> list[Note]:
+    """Return a note for each setting in which the runs differ from what the user has said, or from each other."""
+    notes = [*_describe_replacements(runs)]
     names = dict.fromkeys((owner, key) for run in runs for owner, own in run.taken.items() for key in own)
     for owner, key in names:
         path = f"{owner.partition(' ')[0]}.{key}" if owner else key
@@ -152,23 +166,29 @@ def describe_differences(runs: Sequence[Planned]) -> list[str]:
         if unstated:
             setting = f"{key} of {owner.partition(' ')[2]}" if owner else key
             stated = [run.labels for run, value in values if run.asked.get(owner, {}).get(key) == value]
-            sentences.append(f"Cells differ in {setting}: {_describe_values(unstated, stated)}.")
-    return [*sentences, *_describe_training([run for run in runs if _TRAINING in run.taken])]
+            notes.append(Note(f"Cells differ in {setting}: {_describe_values(unstated, stated)}.", False, setting))
+    return [*notes, *_describe_training([run for run in runs if _TRAINING in run.taken])]
 
 
-def _describe_replacements(runs: Sequence[Planned]) -> Iterator[str]:
+def _describe_replacements(runs: Sequence[Planned]) -> Iterator[Note]:
     """Yield each decision that overrules a stated setting once, with the cells that it concerns."""
     for sentence in dict.fromkeys(sentence for run in runs for sentence in list_replacements(run.taken)):
-        concerned = [tuple(run.labels.items()) for run in runs if sentence in list_replacements(run.taken)]
-        spared = [tuple(run.labels.items()) for run in runs if sentence not in list_replacements(run.taken)]
-        texts = dict.fromkeys(spared, "") | dict.fromkeys(concerned, sentence)
-        cells = "all cells" if all(texts.values()) else _name_cells(concerned, texts)
-        seeds = "" if set(concerned).isdisjoint(spared) else ", on some seeds"
-        yield f"For {cells}{seeds}, {sentence}"
+        concerned = [run.labels for run in runs if sentence in list_replacements(run.taken)]
+        spared = [run.labels for run in runs if sentence not in list_replacements(run.taken)]
+        yield Note(f"For {name_concerned(concerned, spared)}, {sentence}")
 
 
-def _describe_training(runs: Sequence[Planned]) -> Iterator[str]:
-    """Yield a sentence for each respect in which the runs have trained unequally.
+def name_concerned(concerned: Iterable[Labels], spared: Iterable[Labels]) -> str:
+    """Return a short name for the cells of the ``concerned`` runs, which tells them from those of the ``spared``."""
+    chosen = [tuple(labels.items()) for labels in concerned]
+    others = [tuple(labels.items()) for labels in spared]
+    texts = dict.fromkeys(others, "") | dict.fromkeys(chosen, "concerned")
+    cells = "all cells" if all(texts.values()) else _name_cells(chosen, texts)
+    return cells if set(chosen).isdisjoint(others) else f"{cells}, on some seeds"
+
+
+def _describe_training(runs: Sequence[Planned]) -> Iterator[Note]:
+    """Yield a note for each respect in which the runs have trained unequally.
 
     If they have one method, its settings and the rounds have been compared already, and are not named again.
     """
@@ -178,7 +198,7 @@ def _describe_training(runs: Sequence[Planned]) -> Iterator[str]:
         values = [(run, run.taken[_TRAINING].get(key, "")) for run in runs]
         by_rounds = key == "gradient_steps" and not is_mixed
         if {value for _, value in values} == {OWN_SOLVER}:
-            yield "Each method has its own optimiser, so equal rounds need not be equal training."
+            yield Note("Each method has its own optimiser, so equal rounds need not be equal training.", False, key)
         if not _differ([((run.seed, by_rounds and run.taken[_RUN]["rounds"]), value) for run, value in values]):
             continue
         is_long = key == "step_size" or len({value for run, value in values if run.seed == runs[0].seed}) > _MOST_VALUES
@@ -194,7 +214,10 @@ def _describe_training(runs: Sequence[Planned]) -> Iterator[str]:
         if named:
             most = len(named) if is_mixed else _MOST_VALUES
             rest = "; otherwise not counted" if others and key == "gradient_steps" else ""
-            yield f"Cells differ in {key.replace('_', ' ')}: {_describe_values(named, others, most)}{rest}."
+            steps = [int(value) for _, value in values if value and key == "gradient_steps"]
+            is_essential = bool(steps) and max(steps) >= _UNEQUAL_STEPS * min(steps)
+            text = f"Cells differ in {key.replace('_', ' ')}: {_describe_values(named, others, most)}{rest}."
+            yield Note(text, is_essential, key)
 
 
 def _differ(values: Sequence[tuple[Hashable, str]]) -> bool:

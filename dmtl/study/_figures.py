@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["draw", "has_one_unit"]
+__all__ = ["choose_width", "draw", "has_one_unit", "make_figure"]
 
 _MARKERS = "osD^vPX"
 """Seven markers go with eight colours, so that 56 lines differ, and neighbours differ in grey as well."""
@@ -53,23 +53,36 @@ def draw(table: Table, path: Path, columns: int, results: Sequence[Result] = ())
     Columns of Byzantine ranks become curves over their share, which the ``results`` know. The caption goes into a
     text file beside the figure.
     """
+    check_suffix(path)
+    figure = make_figure(table, columns, results)
+    from matplotlib import rc_context
+
+    with rc_context(PAPER_STYLE):
+        write_figure({path: render(figure, path.suffix)}, _compose_caption(table))
+
+
+def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> Figure:
+    """Return the figure that ``draw`` writes."""
     optional_module("report", "matplotlib", "matplotlib", "report")
     from matplotlib import rc_context
 
-    check_suffix(path)
     with rc_context(PAPER_STYLE):
         if compares_data(table):
-            figure = _draw_places(table, WIDTHS[columns])
-        elif table.layout.columns == "byzantine":
-            figure = _draw_curves(table, WIDTHS[columns], results)
-        else:
-            figure = _draw_points(table, WIDTHS[columns])
-        write_figure({path: render(figure, path.suffix)}, _compose_caption(table))
+            return _draw_places(table, WIDTHS[columns])
+        if table.layout.columns == "byzantine":
+            return _draw_curves(table, WIDTHS[columns], results)
+        return _draw_points(table, WIDTHS[columns])
+
+
+def choose_width(table: Table) -> int:
+    """Return the columns of a paper that the figure needs: two if it has several panels."""
+    panels = {table.layout.group_of(row) for row in table.rows}
+    return 2 if table.layout.columns == "byzantine" and len(panels) > 1 else 1
 
 
 def has_one_unit(metric: str, varied: Iterable[str]) -> bool:
     """Return whether panels that differ in the ``varied`` settings can share their axis. Rates always can."""
-    is_rate = metric in ("test_error", "held_out_error", "accuracy", "backdoor_success")
+    is_rate = metric in ("test_error", "held_out_error", "accuracy", "backdoor_success", "test_auc")
     return is_rate or not any(name.partition(".")[0] in _UNIT_SETTINGS for name in varied)
 
 
@@ -77,6 +90,7 @@ def _compose_caption(table: Table) -> str:
     layout = table.layout
     settings = ", ".join(filter(None, (*layout.rows, layout.columns)))
     ranks = "Worst honest rank of each run" if layout.worst_rank else "Means over honest ranks"
+    ranks += f" (the {table.scored} that are honest in all cells)" * bool(table.scored)
     intervals = f", with 95 % intervals over {table.seeds} seeds" * (table.seeds > 1 and not compares_data(table))
     notes = [f"The {metric_text(layout.metric)} by {settings}.", f"{ranks}{intervals}.", *describe_others(table)]
     if compares_data(table):

@@ -20,11 +20,11 @@ __all__ = ["COSTS", "GRID", "OWN", "Grid", "Ranks", "Result", "read_format", "re
 
 GRID = "study.json"
 """The file that says what a study compares."""
-COSTS = ("rounds", "bytes")
+COSTS = ("rounds", "bytes", "seconds")
 """The metrics that are not compared with learning alone."""
 OWN = "method_"
 """What a test metric is prefixed with for the models of the method, in a run that has personalised them."""
-_FACTS = ("rank", "task", "byzantine", "seconds")
+_FACTS = ("rank", "task", "byzantine")
 """What a run stores about a rank beside its metrics."""
 _RENAMED = {"byzantine": "is_byzantine", "task": "task_name", "rounds": "rounds_run"}
 """The column of such a fact in the table of a study that varies the setting of the same name."""
@@ -62,6 +62,11 @@ class Result(NamedTuple):
     taken: Outline = NO_OUTLINE
     """The settings of its plan. Releases up to 0.8.0 did not store them."""
     test_set: str = "own"
+    warnings: Sequence[str] = ()
+    graph: str = ""
+    isolated: int = 0
+    minority_share: float | None = None
+    """``Done`` describes these three."""
 
     @property
     def is_personalised(self) -> bool:
@@ -99,7 +104,7 @@ class Grid(NamedTuple):
         with writing(folder):
             folder.mkdir(parents=True, exist_ok=True)
             with replacing(folder / GRID) as file:
-                file.write(json.dumps({"format": number, **self._asdict()}).encode())
+                file.write(json.dumps({"format": number, **self._asdict()}, default=repr).encode())
 
     def list_rows(self, done: Mapping[str, Done]) -> list[dict[str, Any]]:
         """Return a row for each run and rank, with settings, facts and metrics, in the order of the study."""
@@ -137,6 +142,10 @@ class Grid(NamedTuple):
                     asked=self.asked.get(combination, {}),
                     taken=run.taken,
                     test_set=self.settings.get(run.key, {}).get("test_set", "own"),
+                    warnings=run.warnings,
+                    graph=run.graph,
+                    isolated=run.isolated,
+                    minority_share=run.minority_share,
                 )
             )
         return results

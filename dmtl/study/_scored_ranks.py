@@ -11,9 +11,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Sequence
 
+from dmtl.study._comparison import Note
 from dmtl.study._results import Ranks, Result
 
-__all__ = ["describe_scored_ranks", "score_common_ranks"]
+__all__ = ["count_scored_ranks", "describe_scored_ranks", "score_common_ranks"]
 
 _PLACING = ("byzantine", "attack", "poison", "algorithm", "screen")
 """The settings within which ranks are matched, if the placements of the whole comparison are not nested."""
@@ -36,18 +37,30 @@ def score_common_ranks(results: Sequence[Result]) -> list[Result]:
     return matched
 
 
-def describe_scored_ranks(results: Sequence[Result], scored: Sequence[Result]) -> list[str]:
-    """Return a sentence if the ``scored`` results leave honest ranks out, or if they differ in their ranks."""
-    pairs = [(result, own) for result, own in zip(results, scored, strict=True) if result.ranks]
-    is_reduced = any(len(own.ranks) < len(result.ranks) for result, own in pairs)
-    distinct = {(_identify_tasks(own), frozenset(own.ranks)) for _, own in pairs}
-    if len(distinct) > len({tasks for tasks, _ in distinct}):
-        extent = ", as far as they were not matched by leaving honest ranks out" * is_reduced
-        return [f"Cells score different ranks, because other ranks are Byzantine in them{extent}."]
-    if not is_reduced:
-        return []
-    counts = " or ".join(dict.fromkeys(f"{len(own.ranks)} of {len(own.tasks)}" for _, own in pairs))
-    return [f"All cells score the {counts} ranks that are honest in each of them."]
+def describe_scored_ranks(results: Sequence[Result], scored: Sequence[Result]) -> list[Note]:
+    """Return a note if the ``scored`` results leave honest ranks out, or if they differ in their ranks."""
+    if _has_unequal_ranks(scored):
+        extent = ", as far as they were not matched by leaving honest ranks out" * _is_reduced(results, scored)
+        return [Note(f"Cells score different ranks, because other ranks are Byzantine in them{extent}.")]
+    if counts := count_scored_ranks(results, scored):
+        return [Note(f"All cells score the {counts} ranks that are honest in each of them.", is_essential=False)]
+    return []
+
+
+def count_scored_ranks(results: Sequence[Result], scored: Sequence[Result]) -> str:
+    """Return a text such as "8 of 10" if all cells score the same ranks, and leave honest ones out for that."""
+    if _has_unequal_ranks(scored) or not _is_reduced(results, scored):
+        return ""
+    return " or ".join(dict.fromkeys(f"{len(own.ranks)} of {len(own.tasks)}" for own in scored if own.ranks))
+
+
+def _is_reduced(results: Sequence[Result], scored: Sequence[Result]) -> bool:
+    return any(len(own.ranks) < len(result.ranks) for result, own in zip(results, scored, strict=True))
+
+
+def _has_unequal_ranks(scored: Sequence[Result]) -> bool:
+    distinct = {(_identify_tasks(own), frozenset(own.ranks)) for own in scored if own.ranks}
+    return len(distinct) > len({tasks for tasks, _ in distinct})
 
 
 def _identify_tasks(result: Result) -> Hashable:

@@ -6,6 +6,7 @@ import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from itertools import product
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from dmtl._inputs.files import read_input
@@ -26,6 +27,12 @@ class Study(NamedTuple):
     over: Mapping[str, Sequence[str]]
     """option -> the values to compare"""
     seeds: int
+    labelled: Mapping[str, Mapping[str, Any]] = MappingProxyType({})
+    """For some options, the value for which each of their texts in ``over`` stands."""
+
+    def get_value(self, option: str, label: Any) -> Any:
+        """Return the value of an option that has this label."""
+        return self.labelled.get(option, {}).get(label, label)
 
 
 def read_study(path: str, fixed: Mapping[str, Any], over: Mapping[str, Sequence[str]], seeds: int | None) -> Study:

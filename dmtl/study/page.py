@@ -12,7 +12,7 @@ from dmtl.results.folder import json_value, writing
 from dmtl.results.report.metrics import METRICS
 from dmtl.results.report.page import Picture
 from dmtl.study._results import Result
-from dmtl.study.statistics import LEVEL, Layout, Table, combine_ranks, measured
+from dmtl.study.statistics import LEVEL, Layout, Table, combine_ranks, find_sign, measured
 from dmtl.study.tables import format_html
 
 __all__ = ["write_page"]
@@ -52,9 +52,12 @@ def write_page(
         }
         for result in results
     ]
+    gains = [name for name in names if find_sign(name) < 0]
     quantiles = t.ppf((1 + LEVEL) / 2, np.arange(1, MOST_SEEDS)).tolist()
     data = json.dumps(
-        json_value({"over": over, "runs": entries, "metrics": names, "quantiles": quantiles, "notes": notes})
+        json_value(
+            {"over": over, "runs": entries, "metrics": names, "gains": gains, "quantiles": quantiles, "notes": notes}
+        )
     )
     # A value such as </script> must not end the data.
     text = TEMPLATE.read_text(encoding="utf-8").replace("DATA", data.replace("<", "\\u003c"), 1)

@@ -23,6 +23,7 @@ from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
 from concurrent.futures.process import BrokenProcessPool
 from functools import partial
 from multiprocessing import get_context
+from numbers import Real
 from pathlib import Path
 from resource import RUSAGE_CHILDREN, RUSAGE_SELF, getrusage
 from tempfile import TemporaryDirectory
@@ -35,11 +36,13 @@ from dmtl.experiment.families import is_variant
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
 from dmtl.results.folder import json_value, writing
 from dmtl.study._comparison import NO_OUTLINE, Outline, outline_run
+from dmtl.study._metrics import hash_graph, measure_minority_share, measure_ranks
 
 if TYPE_CHECKING:
     from dmtl.core.node import Node
     from dmtl.experiment.config import Config
     from dmtl.experiment.plan import Plan
+    from dmtl.results._defence import MessageUse
 
 __all__ = [
     "FILE",
@@ -87,6 +90,12 @@ class Done(NamedTuple):
     """Whether it has said that more rounds would give other models. Releases up to 0.8.0 did not record that."""
     taken: Outline = NO_OUTLINE
     """The settings of its plan, with the rounds that it took. Those releases did not record these either."""
+    graph: str = ""
+    """A digest of its graph. Releases up to 0.10.0 recorded neither this nor the next two."""
+    isolated: int = 0
+    """The number of its honest ranks that used no honest message in any logged round."""
+    minority_share: float | None = None
+    """The share of its test rows that lie outside the most frequent class; None unless the targets are classes."""
 
     @property
     def kinds(self) -> list[Kind]:
@@ -123,10 +132,12 @@ def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Don
     """Compute all ranks of one run; ``key`` is its digest. The folder of a ``study`` gets its curves."""
     from dmtl.experiment.config import load
     from dmtl.experiment.plan import plan_for_runner
+    from dmtl.results._defence import tally_message_use
     from dmtl.results._following import collect_following, describe_following
+    from dmtl.results.recorder import observe
     from dmtl.runtime.evaluation import Evaluation
     from dmtl.runtime.runner import Runner
-    from dmtl.study._plots.course import CourseLog
+    from dmtl.study._plots.course import CourseLog, MessageLog
 
     began = perf_counter()
     warnings: list[str] = []
@@ -136,7 +147,8 @@ def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Don
         plan = plan_for_runner(load(raw))
         weakness = name_weakness(plan)
         log = CourseLog(plan)
-        runner = Runner(plan, observers=[log] if study else [], progress=False)
+        messages = MessageLog(plan)
+        runner = Runner(plan, observers=[log, messages] if study else [messages], progress=False)
         warnings = runner.warnings
         outcome = runner.run()
     except DivergedError as error:
@@ -150,10 +162,14 @@ def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Don
     last = Evaluation(runner.nodes, outcome.states)
     if log.newest and log.newest.nodes is last.nodes and log.newest.round == plan.config.rounds:
         last = log.newest
+    observed = {node.view.rank: seen for node, seen in zip(last.nodes, last.of_all(observe), strict=True)}
+    further = measure_ranks(plan, last.nodes, last.states, observed)
     for node, state, metrics in zip(last.nodes, last.states, last.numbers, strict=True):
         rank, rounds = state.view.rank, state.view.round
         facts = {"rank": rank, "task": plan.label(rank), "byzantine": rank in plan.byzantine, "rounds": rounds}
-        rows.append(json_value({**facts, **metrics, "bytes": node.bytes_sent(rounds), "seconds": seconds}))
+        numbers = {**metrics, **node.algorithm.metrics(state.model, state.view), **further[rank]}
+        scalars = {name: value for name, value in numbers.items() if isinstance(value, Real) and name not in facts}
+        rows.append(json_value({**facts, **scalars, "bytes": node.bytes_sent(rounds), "seconds": seconds}))
     if study:
         log.finish().write(study, key)
     following = collect_following(last.nodes, last.states, plan.byzantine)
@@ -161,8 +177,22 @@ def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Don
     limited = describe_limited_tests(row.get(LIMITED_SHARE) for row in rows if not row["byzantine"])
     warnings = [*dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged, doubt, limited]))]
     done = Done(key, rows, "", warnings, weakness, following, is_variant=is_variant(plan.config.algorithm))
+    done = _add_evidence(done, plan, last.nodes, tally_message_use(plan, messages.rounds))
     unconverged = bool(outcome.unconverged or outcome.falling) or Kind.UNFINISHED in done.kinds
     return done._replace(unconverged=unconverged, taken=outline_run(plan, last.nodes, last.states, outcome.round))
+
+
+def _add_evidence(run: Done, plan: Plan, nodes: Sequence[Node], use: MessageUse) -> Done:
+    """Return the run with the facts from which a table tells what it has tested."""
+    from dmtl.attacks.silent import Silent
+
+    warnings = [*run.warnings]
+    is_meant = all(isinstance(faults.attack, Silent) for faults in plan.byzantine.values())
+    if use.is_attack_unheard and not is_meant and Kind.POWERLESS not in run.kinds:
+        text = "the attack had no way to act: no valid message of it reached an honest rank in any logged round."
+        warnings.append(mark(Kind.POWERLESS, text))
+    share = measure_minority_share(plan, nodes)
+    return run._replace(warnings=warnings, graph=hash_graph(plan), isolated=use.isolated, minority_share=share)
 
 
 def _record_error(run: Done, error: Exception, study: Path | None) -> Done:
@@ -225,6 +255,7 @@ def _spell_request(config: Config) -> str:
 def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, events: _Events) -> Done:
     """Return the run with the results that its job has written."""
     from dmtl.algorithms.wrappers import regrouped
+    from dmtl.results._defence import read_message_use
     from dmtl.results._following import FOLLOWING_METRICS
     from dmtl.results._model.flagged import describe_flagged, read_model_summary
     from dmtl.results._sites import site_warnings
@@ -242,6 +273,8 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
     finished = [nodes[rank] for rank in events["end"]]
     saved = Saved(folder)
     states = [saved.load(nodes[rank], end["round"]) for rank, end in events["end"].items()]
+    further = measure_ranks(plan, finished, states, events["round"])
+    rows = [json_value(row | further.get(row["rank"], {})) for row in rows]
     if any(isinstance(state.model, regrouped.State) for state in states):  # The method has started again, or halted.
         states = []
     ending = read_ending(folder, len(nodes), plan.byzantine, plan.last_third, minimises(plan))
@@ -257,7 +290,7 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
     if events[Kind.UNASKED]:
         warnings.append(mark(Kind.UNASKED, "the screen had no effect: the method never called mix() or mix.trust()."))
     reporting = [row for row in rows if row.keys() >= set(FOLLOWING_METRICS) and not row["byzantine"]]
-    return run._replace(
+    run = run._replace(
         rows=rows,
         warnings=[*dict.fromkeys(filter(None, warnings))],
         following=[{name: row[name] for name in FOLLOWING_METRICS} for row in reporting],
@@ -265,6 +298,7 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
         unconverged=bool(unfinished or ending.unconverged or ending.falling) or Kind.UNFINISHED in run.kinds,
         taken=outline_run(plan, finished, states, rounds),
     )
+    return _add_evidence(run, plan, nodes, read_message_use(folder))
 
 
 def _explain_failure(ended: subprocess.CompletedProcess[str], events: _Events) -> str:

@@ -16,9 +16,11 @@ from numpy.typing import ArrayLike
 
 from dmtl.core.errors import ConfigError
 from dmtl.results.report.metrics import METRICS
-from dmtl.study._comparison import Planned, describe_differences
+from dmtl.study._comparison import Note, Planned, describe_differences
+from dmtl.study._metrics import AUC, METRIC_SYNONYMS
 from dmtl.study._results import COSTS, OWN, Ranks, Result
-from dmtl.study._scored_ranks import describe_scored_ranks, score_common_ranks
+from dmtl.study._scored_ranks import count_scored_ranks, describe_scored_ranks, score_common_ranks
+from dmtl.study._untested import describe_untested
 
 __all__ = [
     "ALONE",
@@ -46,6 +48,8 @@ METHOD = ("algorithm", "screen")
 """The settings that make a method. Rows that differ only in these compete with each other."""
 ALONE = "alone"
 """The reference of a study of defences, in the place of an algorithm, or else of a screen."""
+_RARE = 0.2
+"""Classes are rare if less than this share of the test rows lie outside the most frequent class."""
 
 Row = tuple[str, ...]
 """The values of the settings that make the rows."""
@@ -86,7 +90,7 @@ class Layout(NamedTuple):
     """The settings with a row for each combination of their values."""
     columns: str = ""
     metric: str = ""
-    """By default the test error."""
+    """By default the test error, or the AUC if classes are rare."""
     where: Mapping[str, Sequence[str]] = MappingProxyType({})
     """The values to which settings are restricted."""
     against: Mapping[str, str] = MappingProxyType({})
@@ -123,16 +127,18 @@ class Table(NamedTuple):
     seeds: int
     partial: bool = False
     """whether some runs are missing, so that competitors have only what all of them have"""
-    untested: Sequence[str] = ()
-    """the algorithms on which none of the attacks had a way to act"""
     has_former_stars: bool = False
     """whether the best cells were tested over ranks, as before format 5"""
     variants: Sequence[str] = ()
     """the methods that ran as their screened variant"""
-    notes: Sequence[str] = ()
-    """sentences on the scored ranks, and on all in which the cells differ beside their labels"""
+    notes: Sequence[Note] = ()
+    """on cells that did not test what they name, on the scored ranks, and on all in which cells differ unasked"""
     test_sets: Sequence[str] = ()
     """the values of ``test_set`` among its runs"""
+    scored: str = ""
+    """how many of the ranks all cells score, such as "8 of 10"; empty if each run counts all its honest ranks"""
+    notes_file: str = ""
+    """the file that has the notes which are not essential; empty if there is none"""
 
     @property
     def averaged(self) -> dict[str, Sequence[str]]:
@@ -154,9 +160,10 @@ def summarise(
     partners = {tuple({**one.settings, **layout.against}.values()) for one in results if layout.includes(one)}
     compared = [one for one in results if layout.includes(one) or tuple(one.settings.values()) in partners]
     scored = score_common_ranks(compared) if same_ranks else compared
-    table = _tabulate(scored, over, layout)
+    metric, notes = _choose_metric(compared, layout.metric)
+    table = _tabulate(scored, over, layout._replace(metric=metric))
     layout = table.layout
-    notes = describe_comparison(compared, scored)
+    notes += describe_comparison(compared, scored)
     personalised = {layout.locate(one.settings) for one in scored if one.is_personalised and layout.includes(one)}
     if personalised and OWN + layout.metric in measured(scored):
         own = _tabulate([_undo_personalising(result) for result in scored], over, layout).cells
@@ -164,15 +171,29 @@ def summarise(
             position: table.cells[position]._replace(own=own[position].mean) for position in personalised & {*own}
         }
         table = table._replace(cells={**table.cells, **marked})
-    elif personalised and layout.metric not in COSTS:
-        notes.append(f"Where runs personalise their models, {layout.metric} is that before personalising.")
-    return table._replace(notes=notes)
+    elif personalised and layout.metric not in (*COSTS, "consensus_error"):
+        notes.append(Note(f"Where runs personalise their models, {layout.metric} is that before personalising."))
+    return table._replace(notes=notes, scored=count_scored_ranks(compared, scored))
 
 
-def describe_comparison(results: Sequence[Result], scored: Sequence[Result]) -> list[str]:
-    """Return sentences on the ranks that are ``scored``, and on the differences between the plans of the runs."""
+def _choose_metric(results: Sequence[Result], asked: str) -> tuple[str, list[Note]]:
+    """Return the metric by its stored name, which is empty for the test error, and a note if classes are rare."""
+    ended = [result for result in results if result.ranks]
+    if asked:
+        return asked if asked in measured(ended) else METRIC_SYNONYMS.get(asked, asked), []
+    shares = [result.minority_share for result in ended if result.minority_share is not None]
+    if not shares or len(shares) < len(ended) or np.mean(shares) >= _RARE:
+        return "", []
+    rarity = f"Only {100 * np.mean(shares):.2g} % of the test rows lie outside the most frequent class"
+    if all(AUC in measured([result]) for result in ended):
+        return AUC, [Note(f"{rarity}, so the table shows the AUC, of which more is better, and not test_error.")]
+    return "", [Note(f"{rarity}, so error rates say little, but not all runs have an AUC.")]
+
+
+def describe_comparison(results: Sequence[Result], scored: Sequence[Result]) -> list[Note]:
+    """Return notes on what runs did not test, on the ranks that are ``scored``, and on differences between plans."""
     plans = [Planned(one.settings, one.seed, one.asked, one.taken) for one in results if one.taken]
-    return [*describe_scored_ranks(results, scored), *describe_differences(plans)]
+    return [*describe_untested(results), *describe_scored_ranks(results, scored), *describe_differences(plans)]
 
 
 def _undo_personalising(result: Result) -> Result:
@@ -212,8 +233,6 @@ def _tabulate(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
     occurring = {item for settings, _, _ in counted for item in settings.items()}
     present = {name: [value for value in over[name] if (name, value) in occurring] for name in others}
     seed_count = len({result.seed for result in chosen})
-    attacked = {(one.settings.get("algorithm", "the method"), one.powerless) for one in chosen if one.share}
-    untested = sorted(name for name, _ in attacked if (name, False) not in attacked)
     screened = ([one.settings[name] for name in METHOD if name in over] for one in chosen if one.is_variant)
     variants = sorted({" with ".join(names) or "all runs" for names in screened})
     return Table(
@@ -224,7 +243,6 @@ def _tabulate(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
         present,
         seed_count,
         partial,
-        untested,
         variants=variants,
         test_sets=sorted({one.test_set for one in chosen}),
     )
@@ -409,7 +427,7 @@ def combine_ranks(values: Sequence[float], layout: Layout) -> float:
 
 def find_sign(metric: str) -> int:
     """Return 1 for a metric of which less is better, and -1 for the others."""
-    return -1 if metric.endswith(("r2", "accuracy")) else 1
+    return -1 if metric.endswith(("r2", "accuracy", "auc", "trust_honest")) else 1
 
 
 def _average_by_seed(sample: _Sample) -> list[float]:

@@ -9,14 +9,24 @@ from collections.abc import Callable, Mapping, Sequence
 from html import escape
 from io import StringIO
 from itertools import product
-from math import isinf, isnan, nan
+from math import isinf, isnan
 from textwrap import wrap
 from types import MappingProxyType
+from typing import NamedTuple
 
 from dmtl._inputs import text as texts
 from dmtl.core.errors import ConfigError
 from dmtl.results.folder import json_value
-from dmtl.results.report.formatting import describe_test_sets, divide_columns, fold_to_terminal, number, terminal_width
+from dmtl.results.report.formatting import (
+    describe_test_sets,
+    divide_columns,
+    fold_to_terminal,
+    join_names,
+    name_metric,
+    number,
+    terminal_width,
+)
+from dmtl.study._comparison import Note
 from dmtl.study.statistics import ALONE, Cell, Table, places
 
 __all__ = [
@@ -26,11 +36,14 @@ __all__ = [
     "UNCONVERGED",
     "aligned",
     "compares_data",
+    "condense_notes",
     "describe_others",
     "describe_shortfall",
     "format_html",
     "formatted",
     "legend",
+    "list_cells",
+    "list_legend",
     "markdown",
 ]
 
@@ -38,10 +51,11 @@ BEYOND = "beyond the guarantee of the screen or method"
 """What the mark of a cell means."""
 UNCONVERGED = "not converged in at least one of the runs"
 PERSONALISED = "personalised by a last step; in brackets, the method's own models"
-_FOOTNOTE_WIDTH = 64
-"""The letters in a line of a footnote in LaTeX, which then fits into a column of a paper."""
-_CELL_WIDTH = 18
-"""The letters that each column of a wider table allows."""
+_MARKS = {"beyond": ("(!)", f"{BEYOND} in at least one of the runs"), "unconverged": ("(u)", UNCONVERGED)}
+"""The sign and the meaning of each mark, by its field of ``Cell``."""
+_LATEX_SIGNS = {"(!)": r"\dag{}", "(u)": r"\ddag{}", "[ ]": r"[\,]", "*": "Bold:"}
+_FOOTNOTE_WIDTH = 56
+"""The fewest letters in a line of a footnote in LaTeX, which then fits into a column of a paper."""
 
 
 def formatted(table: Table, form: str) -> str:
@@ -52,62 +66,114 @@ def formatted(table: Table, form: str) -> str:
 
 
 def legend(table: Table, escaped: Callable[[str], str] = texts.visible) -> str:
-    """Return the sentences that a reader of the table needs, with its names ``escaped``."""
+    """Return all that is said about the table as one paragraph, for programs and pages."""
+    return " ".join(map(escaped, list_legend(table._replace(notes_file=""))))
+
+
+def list_legend(table: Table) -> list[str]:
+    """Return the lines below a table as plain text."""
+    return [f"{sign}: {text}" if sign else text for sign, text in _list_entries(table)]
+
+
+def _list_entries(table: Table) -> list[tuple[str, str]]:
+    """Return the sentences below a table, each with the sign that it explains, if any."""
     layout = table.layout
+    cells = table.cells.values()
+    ranks = f"the {table.scored} ranks that are honest in all cells" if table.scored else "honest ranks"
+    summary = f"mean over {ranks}"
+    if layout.worst_rank:
+        summary = f"worst of {ranks}" if table.scored else "worst honest rank of each run"
     interval = f" +- 95 % interval over {table.seeds} seeds" if table.seeds > 1 else ""
-    ranks = "worst honest rank of each run" if layout.worst_rank else "mean over honest ranks"
-    sentences = [f"{escaped(layout.metric)}: {ranks}{interval}."]
-    if layout.columns:
-        sentences.append(f"Columns: {escaped(layout.columns)}.")
-    sentences += map(escaped, describe_others(table))
+    columns = f" by {layout.columns}" if layout.columns else ""
+    entries = [("", f"{layout.metric}{columns}: {summary}{interval}.")]
     if any(ALONE in row for row in table.rows):
-        sentences.append(f"{ALONE}: the same ranks, each without the others.")
+        entries.append((ALONE, "the same ranks, each without the others."))
+    if any(isinf(cell.mean) for cell in cells):
+        entries.append(("diverged", "in at least one of the runs."))
+    if any(cell.failed for cell in cells):
+        entries.append(("failed", "runs that were refused or ended with an error. A mean of the others may flatter."))
+    for field, (sign, meaning) in _MARKS.items():
+        if any(getattr(cell, field) for cell in cells):
+            entries.append((_name_sharing_cells(table, field) or sign, f"{meaning}."))
+    if any(cell.own is not None for cell in cells):
+        entries.append(("[ ]", f"{PERSONALISED}."))
+    if any(cell.best for cell in cells):
+        shared = " and ".join(layout.group_of(layout.rows))
+        rivals = f" with the same {shared}" if shared else ""
+        test = "Wilcoxon's test over ranks" if table.has_former_stars else "paired t-test"
+        doubt = " That test of an earlier release takes ranks as independent, and gives too many stars."
+        entries.append(("*", f"best in its column{rivals} ({test}, Holm; p < 0.05).{doubt * table.has_former_stars}"))
+    sentences = []
     if compares_data(table):
         ranking = places(table)
-        order = ", ".join(f"{escaped(name)} {mean_rank:.2f}" for name, mean_rank in ranking.mean.items())
+        order = ", ".join(f"{name} {mean_rank:.2f}" for name, mean_rank in ranking.mean.items())
         sentences.append(f"Mean places: {order}; differences below {ranking.critical:.2f} may be chance (Nemenyi).")
     if table.partial:
         sentences.append("Runs that a row of a column lacks are left out of its other rows.")
-    if any(isinf(cell.mean) for cell in table.cells.values()):
-        sentences.append("diverged: in at least one of the runs.")
-    if any(cell.failed for cell in table.cells.values()):
-        sentences.append("failed: runs that were refused or ended with an error. A mean of the others may flatter.")
-    if any(cell.beyond for cell in table.cells.values()):
-        sentences.append(f"(!): {BEYOND} in at least one of the runs.")
-    if any(cell.unconverged for cell in table.cells.values()):
-        sentences.append(f"(u): {UNCONVERGED}.")
-    if any(cell.own is not None for cell in table.cells.values()):
-        sentences.append(escaped(f"[ ]: {PERSONALISED}."))
-    if any(cell.best for cell in table.cells.values()):
-        shared = " and ".join(layout.group_of(layout.rows))
-        rivals = f" with the same {escaped(shared)}" if shared else ""
-        test = "Wilcoxon's test over ranks" if table.has_former_stars else "paired t-test over seeds"
-        sentences.append(f"*: better than all others in its column{rivals} ({test}, Holm; p < 0.05).")
-        if table.has_former_stars:
-            sentences.append("That test of an earlier release takes ranks as independent, and gives too many stars.")
-    return " ".join(sentences)
+    return [*entries, *(("", sentence) for sentence in (*sentences, *describe_others(table)))]
+
+
+def _name_sharing_cells(table: Table, field: str) -> str:
+    """Return a name for the cells with a mark if a sentence can replace it, and otherwise an empty text.
+
+    It can if methods have several cells, and all have the mark, or all but a quarter in one row or column.
+    """
+    cells = {
+        (row, column): cell
+        for (row, column), cell in table.cells.items()
+        if ALONE not in row and (cell.seeds or not cell.failed)
+    }
+    spared = [position for position, cell in cells.items() if not getattr(cell, field)]
+    rows = [row for row in table.rows if any(position[0] == row for position in spared)]
+    columns = [column for column in table.columns if any(position[1] == column for position in spared)]
+    if len(cells) < 2 or 4 * len(spared) > len(cells) or min(len(rows), len(columns)) > 1:
+        return ""
+    exceptions = [ALONE] * any(ALONE in row for row in table.rows)
+    if spared:
+        row_names = join_names([" ".join(filter(None, row)) for row in rows], len(rows))
+        column_names = join_names([_name_column(table, column) for column in columns], len(columns))
+        if len(columns) == len(table.columns):
+            exceptions.append(row_names)
+        else:
+            is_whole_column = len(rows) == len({row for row, _ in cells})
+            exceptions.append(column_names if is_whole_column else f"{row_names} with {column_names}")
+    return f"All cells except {', and '.join(exceptions)}" if exceptions else "All cells"
+
+
+def _name_column(table: Table, column: str) -> str:
+    """Return the head of a column. A number says nothing without the name of its setting."""
+    if not column:
+        return table.layout.metric
+    return f"{table.layout.columns}={column}" if column[0].isdigit() else column
 
 
 def describe_others(table: Table) -> list[str]:
-    """Return sentences on the settings that make neither rows nor columns, and on all else that is not shown."""
+    """Return the notes on all that the cells do not show; only the essential ones if a file has the others."""
     layout = table.layout
-    is_tested = "test_" in layout.metric or layout.metric in ("accuracy", "backdoor_success")
-    sentences = [describe_test_sets(table.test_sets)] if is_tested and table.test_sets else []
+    notes = []
+    if table.test_sets and ("test_" in layout.metric or layout.metric in ("accuracy", "backdoor_success")):
+        notes.append(Note(describe_test_sets(table.test_sets), is_essential=set(table.test_sets) != {"own"}))
     if layout.against:
         partner = ", ".join(f"{name}={value}" for name, value in layout.against.items())
-        sentences.append(f"Differences from {partner} on the same seeds and ranks.")
+        notes.append(Note(f"Differences from {partner} on the same seeds and ranks."))
     for name, values in table.others.items():
         if name in table.averaged:
-            sentences.append(f"Averaged over {name}: {'; '.join(values)}.")
+            notes.append(Note(f"Averaged over {name}: {'; '.join(values)}."))
         elif len(values) > 1:
-            sentences.append(f"Each value is that of the worst {name} of: {'; '.join(values)}.")
+            notes.append(Note(f"Each value is that of the worst {name} of: {'; '.join(values)}."))
         elif name in layout.where or name == layout.worst:
-            sentences.append(f"Only {name}={values[0]}.")
-    if table.variants:
-        sentences.append(f"Screened variant of the penalty, not its paper's estimator: {'; '.join(table.variants)}.")
-    if table.untested:
-        sentences.append(f"The attack had no way to act on {', '.join(table.untested)}, and tested no defence.")
-    return [*sentences, *table.notes]
+            notes.append(Note(f"Only {name}={values[0]}."))
+    if variants := "; ".join(table.variants):
+        notes.append(Note(f"Screened variant of the penalty, not its paper's estimator: {variants}."))
+    notes += table.notes
+    return condense_notes(notes) if table.notes_file else [note.text for note in notes]
+
+
+def condense_notes(notes: Sequence[Note]) -> list[str]:
+    """Return the essential notes, and one sentence with the settings in which the others say that cells differ."""
+    settings = dict.fromkeys(note.setting.replace("_", " ") for note in notes if note.setting and not note.is_essential)
+    differences = [f"Cells also differ in {join_names([*settings], len(settings))}."] if settings else []
+    return [*(note.text for note in notes if note.is_essential), *differences]
 
 
 def describe_shortfall(cell: Cell, seeds: int) -> str:
@@ -143,84 +209,189 @@ def aligned(lines: Sequence[Sequence[str]], names: int = 1) -> str:
     return "\n\n".join(parts)
 
 
-def _lines(
-    table: Table, cell: Callable[[Cell], str], escaped: Callable[[str], str], marks: tuple[str, str] = (" (!)", " (u)")
-) -> list[list[str]]:
-    """Return the head and the rows, with their names ``escaped``.
+class _CellText(NamedTuple):
+    """The parts of a cell as plain text."""
 
-    The ``marks`` are those of cells beyond a guarantee and of cells that have not converged.
-    """
+    mean: str
+    spread: str = ""
+    is_best: bool = False
+    own: str = ""
+    shortfall: str = ""
+    marks: tuple[str, ...] = ()
 
-    def show(value: Cell | None) -> str:
-        if value is None:
-            return "-"
-        if value.failed and not value.seeds:
-            return "failed"
-        text = "diverged" if isinf(value.mean) else cell(value)
-        if value.own is not None and not isinf(value.mean):
-            text += f" [{cell(Cell(value.own, nan))}]"
-        shortfall = describe_shortfall(value, table.seeds)
-        return text + f" ({shortfall})" * bool(shortfall) + marks[0] * value.beyond + marks[1] * value.unconverged
+    def join(self, sign: str = "+-") -> str:
+        """Return the mean with its interval."""
+        return f"{self.mean} {sign} {self.spread}" if self.spread else self.mean
 
-    head = [*table.layout.rows, *(column or table.layout.metric for column in table.columns)]
-    rows = [[*map(escaped, row), *(show(table.cells.get((row, one))) for one in table.columns)] for row in table.rows]
+    def list_remarks(self) -> list[str]:
+        """Return all that follows the interval and its star."""
+        return [*[f"[{self.own}]"] * bool(self.own), *[f"({self.shortfall})"] * bool(self.shortfall), *self.marks]
+
+
+def _spell_cells(table: Table) -> list[list[_CellText]]:
+    """Return the cells of each row, without the marks that a sentence replaces."""
+    signs = {field: sign for field, (sign, _) in _MARKS.items() if not _name_sharing_cells(table, field)}
+
+    def spell(cell: Cell | None) -> _CellText:
+        if cell is None or (cell.failed and not cell.seeds):
+            return _CellText("failed" if cell else "-")
+        marks = tuple(sign for field, sign in signs.items() if getattr(cell, field))
+        shortfall = describe_shortfall(cell, table.seeds)
+        if isinf(cell.mean):
+            return _CellText("diverged", shortfall=shortfall, marks=marks)
+        mean = _spell_number(cell.mean)
+        own = "" if cell.own is None else _spell_number(cell.own)
+        return _CellText(mean, _spell_spread(cell.spread, mean), cell.best, own, shortfall, marks)
+
+    return [[spell(table.cells.get((row, column))) for column in table.columns] for row in table.rows]
+
+
+def _spell_number(value: float) -> str:
+    return f"{value:.3g}" if abs(value) >= 1e5 else number(value)  # One digit would not tell counts of bytes apart.
+
+
+def _spell_spread(spread: float, mean: str) -> str:
+    """Return half an interval with the decimals of its mean, unless these would show it as zero."""
+    if isnan(spread):
+        return ""
+    rounded = f"{spread:.{len(mean.partition('.')[2])}f}"
+    return rounded if float(rounded) and "e" not in mean and spread < 1e5 else _spell_number(spread)
+
+
+def _list_lines(table: Table, figure: Callable[[_CellText], str], escaped: Callable[[str], str]) -> list[list[str]]:
+    """Return the head and the rows, with their names ``escaped``."""
+    head = [*table.layout.rows, *(_name_column(table, column) for column in table.columns)]
+    rows = [
+        [*map(escaped, row), *(" ".join([figure(cell), *cell.list_remarks()]) for cell in cells)]
+        for row, cells in zip(table.rows, _spell_cells(table), strict=True)
+    ]
     return [[*map(escaped, head)], *rows]
 
 
-def _plain(cell: Cell, sign: str = "+-") -> str:
-    values = [cell.mean] if isnan(cell.spread) else [cell.mean, cell.spread]
-    # One digit would not tell counts of bytes apart.
-    return f" {sign} ".join(f"{value:.3g}" if abs(value) >= 1e5 else number(value) for value in values)
-
-
 def _text(table: Table) -> str:
-    lines = _lines(table, lambda cell: f"{_plain(cell)}*" if cell.best else _plain(cell), texts.visible)
-    return f"{aligned(lines, len(table.layout.rows))}\n\n{fold_to_terminal(legend(table))}\n"
+    """Return the table in the first arrangement that fits the terminal, or else in several parts.
+
+    To save width, the conditions under which methods compete become headings, and then intervals move to a second line.
+    """
+    arrangements = [_arrange(table, headings, stacked) for stacked, headings in product((False, True), repeat=2)]
+    fitting = (body for body in arrangements if "\n\n" not in body and _measure_width(body) <= terminal_width())
+    lines = list_legend(table) + [f"All notes are in {table.notes_file}."] * bool(table.notes_file)
+    notes = "".join(f"{fold_to_terminal(texts.visible(line), '  ')}\n" for line in lines)
+    return f"{next(fitting, arrangements[-1])}\n\n{notes}"
+
+
+def _measure_width(text: str) -> int:
+    return max(map(len, text.splitlines()))
+
+
+def _arrange(table: Table, has_headings: bool, is_stacked: bool) -> str:
+    """Return the body of a table as text, in which the means of a column stand below each other."""
+    settings = table.layout.rows
+    groups = table.layout.group_of(settings)
+    grouping = len(groups) if has_headings and settings[: len(groups)] == groups else 0
+    columns = [_align_column(cells, is_stacked) for cells in zip(*_spell_cells(table), strict=True)]
+    lines = [[*settings[grouping:], *(_name_column(table, column) for column in table.columns)]]
+    headings = {}
+    for index, row in enumerate(table.rows):
+        if grouping and (index == 0 or row[:grouping] != table.rows[index - 1][:grouping]):
+            headings[len(lines)] = ", ".join(map(" ".join, zip(settings, row[:grouping], strict=False)))
+        names = ["  " * bool(grouping) + row[grouping], *row[grouping + 1 :]]
+        means, spreads = zip(*(column[index] for column in columns), strict=True)
+        lines.append([*names, *means])
+        if "".join(spreads).strip():
+            lines.append([""] * len(names) + [*spreads])
+    parts = []
+    for part in aligned([[*map(texts.visible, line)] for line in lines], len(settings) - grouping).split("\n\n"):
+        head, rule, *rows = part.splitlines()
+        for position, heading in reversed(headings.items()):
+            rows.insert(position - 1, texts.visible(heading))
+        parts.append("\n".join(line.rstrip() for line in (head, rule, *rows)))
+    return "\n\n".join(parts)
+
+
+def _align_column(cells: Sequence[_CellText], is_stacked: bool) -> list[tuple[str, str]]:
+    """Return two lines of equal width for each cell. The second has the interval if it is stacked, and else nothing."""
+    digits = max(len(cell.mean) for cell in cells)
+    pairs = []
+    for cell in cells:
+        spread = f"+- {cell.spread}" * bool(cell.spread)
+        figure = " ".join(filter(None, [cell.mean.rjust(digits), spread * (not is_stacked)])) + "*" * cell.is_best
+        pairs.append((" ".join([figure, *cell.list_remarks()]), spread * is_stacked))
+    width = max(len(line) for pair in pairs for line in pair)
+    return [(first.ljust(width), second.ljust(width)) for first, second in pairs]
 
 
 def _markdown(table: Table) -> str:
-    lines = _lines(table, lambda cell: f"**{_plain(cell)}**" if cell.best else _plain(cell), texts.markdown)
-    return f"{markdown(lines)}\n\n{legend(table, texts.markdown)}\n"
+    lines = _list_lines(table, lambda cell: f"**{cell.join()}**" if cell.is_best else cell.join(), texts.markdown)
+    notes = [re.sub(r"^\*:", "Bold:", line) for line in list_legend(table)]
+    notes += [f"All notes are in {table.notes_file}."] * bool(table.notes_file)
+    return f"{markdown(lines)}\n\n" + "".join(f"* {texts.markdown(note)}\n" for note in notes)
 
 
 def format_html(table: Table) -> str:
     """Return the table and its legend for a page."""
-    head, *rows = _lines(table, lambda cell: _plain(cell, "±") + "*" * cell.best, escape)
+    head, *rows = _list_lines(table, lambda cell: cell.join("±") + "*" * cell.is_best, escape)
     names = len(table.layout.rows)
     lines = ["".join(f'<th scope="col">{text}</th>' for text in head)]
     for row in rows:
         labels = "".join(f'<th scope="row">{text}</th>' for text in row[:names])
         lines.append(labels + "".join(f"<td>{text}</td>" for text in row[names:]))
     body = "\n".join(f"<tr>{line}</tr>" for line in lines)
-    return f'<table class="summary">\n{body}\n</table>\n<p>{legend(table, escape)}</p>'
+    brief = list_legend(table._replace(notes_file="page"))
+    further = [line for line in list_legend(table._replace(notes_file="")) if line not in brief]
+    notes = f"<p>{'<br>'.join(map(escape, brief))}</p>"
+    notes += f"<details><summary>Further notes</summary><p>{escape(' '.join(further))}</p></details>" * bool(further)
+    return f'<table class="summary">\n{body}\n</table>\n{notes}'
 
 
 def _latex(table: Table) -> str:
-    def cell(entry: Cell) -> str:
-        text = re.sub(r"e([+-]\d+)", lambda match: rf" \cdot 10^{{{int(match[1])}}}", _plain(entry, r"\pm"))
-        return rf"$\mathbf{{{text}}}$" if entry.best else f"${text}$"
+    """Return a tabular for booktabs. Its footnotes have the essential notes, and a comment has all."""
+    layout = table.layout
+    names = len(layout.rows)
+    count = names + len(table.columns)
+    lines = [f"% {legend(table, texts.latex)}", rf"\begin{{tabular}}{{{'l' * count}}}", r"\toprule"]
+    if layout.columns:
+        lines.append("& " * names + rf"\multicolumn{{{len(table.columns)}}}{{c}}{{{texts.latex(layout.columns)}}} \\")
+        lines.append(rf"\cmidrule(l){{{names + 1}-{count}}}")
+    head = [*layout.rows, *(column or name_metric(layout.metric) for column in table.columns)]
+    lines += [" & ".join(map(texts.latex, head)) + r" \\", r"\midrule"]
+    for index, (row, cells) in enumerate(zip(table.rows, _spell_cells(table), strict=True)):
+        group = layout.group_of(row)
+        is_continued = index > 0 and group == layout.group_of(table.rows[index - 1])
+        lines += [r"\addlinespace"] * (index > 0 and not is_continued)
+        repeated = layout.group_of(layout.rows) if is_continued else ()
+        labels = ["" if name in repeated else texts.latex(value) for name, value in zip(layout.rows, row, strict=True)]
+        lines.append(" & ".join([*labels, *map(_spell_latex_cell, cells)]) + r" \\")
+    lines.append(r"\bottomrule")
+    # A footnote that is wider than the table would stretch its last column.
+    plain = _list_lines(table, lambda cell: cell.join("+"), str)
+    width = max(_FOOTNOTE_WIDTH, sum(max(map(len, column)) + 2 for column in zip(*plain[1:], strict=True)))
+    (_, headline), *entries = _list_entries(table)
+    metric = name_metric(layout.metric)
+    for sign, text in [("", f"{metric[0].upper()}{metric[1:]}: {headline.partition(': ')[2]}"), *entries]:
+        start = _LATEX_SIGNS.get(sign, "")
+        whole = f"{sign}: {text}" if sign and not start else text
+        for line in wrap(whole, width, break_long_words=False, break_on_hyphens=False):
+            footnote = f"{start} {texts.latex(line)}".strip().replace(" +- ", r" $\pm$ ")
+            lines.append(rf"\multicolumn{{{count}}}{{l}}{{\footnotesize {footnote}}} \\")
+            start = ""
+    return "\n".join([*lines, r"\end{tabular}", ""])
 
-    head, *rows = _lines(table, cell, texts.latex, (r"\,\dag{}", r"\,\ddag{}"))
-    columns = "l" * len(table.layout.rows) + "r" * len(table.columns)
-    body = " \\\\\n".join(" & ".join(line) for line in rows)
-    # The legend is a comment, which no reader sees.
-    width = max(_FOOTNOTE_WIDTH, _CELL_WIDTH * len(columns))
-    footnotes = [
-        texts.latex(line)
-        for text in describe_others(table)
-        for line in wrap(text, width, break_long_words=False, break_on_hyphens=False)
-    ]
-    footnotes += [f"\\dag{{}} {BEYOND}"] * any(entry.beyond for entry in table.cells.values())
-    footnotes += [f"\\ddag{{}} {UNCONVERGED}"] * any(entry.unconverged for entry in table.cells.values())
-    footnotes += [f"[\\,] {PERSONALISED}"] * any(entry.own is not None for entry in table.cells.values())
-    note = "".join(f"\\multicolumn{{{len(columns)}}}{{l}}{{\\footnotesize {text}}} \\\\\n" for text in footnotes)
-    return (
-        f"% {legend(table, texts.latex)}\n\\begin{{tabular}}{{{columns}}}\n\\toprule\n"
-        f"{' & '.join(head)} \\\\\n\\midrule\n{body} \\\\\n\\bottomrule\n{note}\\end{{tabular}}\n"
-    )
+
+def _spell_latex_cell(cell: _CellText) -> str:
+    def set_numbers(text: str) -> str:
+        return re.sub(r"e([+-]\d+)", lambda match: rf" \cdot 10^{{{int(match[1])}}}", text)
+
+    figure = set_numbers(cell.join(r"\pm"))
+    if cell.mean in ("-", "failed", "diverged"):
+        text = cell.mean
+    else:
+        text = rf"$\mathbf{{{figure}}}$" if cell.is_best else f"${figure}$"
+    text += f" [${set_numbers(cell.own)}$]" * bool(cell.own) + f" ({cell.shortfall})" * bool(cell.shortfall)
+    return text + "".join(rf"\,{_LATEX_SIGNS[sign]}" for sign in cell.marks)
 
 
-def _list_cells(table: Table) -> list[dict[str, str | float]]:
+def list_cells(table: Table) -> list[dict[str, str | float]]:
     """Return the settings and the figures of each cell."""
     layout = table.layout
     has_marks = any(cell.beyond for cell in table.cells.values())
@@ -246,9 +417,9 @@ def _list_cells(table: Table) -> list[dict[str, str | float]]:
 
 def _csv(table: Table) -> str:
     # Programs read the CSV of earlier releases, so the test set that those used adds no note.
-    sentences = [one for one in describe_others(table) if one != describe_test_sets(["own"])]
+    sentences = [one for one in describe_others(table._replace(notes_file="")) if one != describe_test_sets(["own"])]
     notes = " ".join(["Worst honest rank of each run."] * table.layout.worst_rank + sentences)
-    records = [record | {"note": notes} if notes else record for record in _list_cells(table)]
+    records = [record | {"note": notes} if notes else record for record in list_cells(table)]
     file = StringIO()
     writer = csv.writer(file, lineterminator="\n")
     writer.writerow(records[0])
@@ -257,7 +428,7 @@ def _csv(table: Table) -> str:
 
 
 def _json(table: Table) -> str:
-    cells = [{**record, "diverged": int(isinf(float(record["mean"])))} for record in _list_cells(table)]
+    cells = [{**record, "diverged": int(isinf(float(record["mean"])))} for record in list_cells(table)]
     content = {"metric": table.layout.metric, "seeds": table.seeds, "cells": cells, "legend": legend(table)}
     return json.dumps(json_value(content), indent=1) + "\n"
 

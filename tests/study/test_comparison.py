@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import json
+import re
 import shlex
 from io import StringIO
 from itertools import product
@@ -34,11 +35,15 @@ def command(tmp_path, monkeypatch, capsys):
     return run
 
 
+def list_differences(runs: list[Planned]) -> list[str]:
+    return [note.text for note in describe_differences(runs)]
+
+
 def compare(axis: str, cells: dict[str, tuple[dict, dict]]) -> list[str]:
     """Return the differences between cells that have been asked for some settings, and have taken others."""
     asked = keep_varied({label: outline_config(Config(**given)) for label, (given, _) in cells.items()})
     taken = {label: outline_config(Config(**given | chosen)) for label, (given, chosen) in cells.items()}
-    return describe_differences([Planned({axis: label}, 0, asked[label], taken[label]) for label in cells])
+    return list_differences([Planned({axis: label}, 0, asked[label], taken[label]) for label in cells])
 
 
 def test_differences_name_any_setting_that_the_planner_has_chosen():
@@ -62,12 +67,12 @@ def test_differences_leave_out_what_the_labels_say():
 
 def test_differences_between_seeds_are_none_between_cells():
     runs = [Planned({"x": label}, seed, {}, {"": {"rounds": str(seed)}}) for label in "ab" for seed in (1, 2)]
-    assert describe_differences(runs) == []
+    assert list_differences(runs) == []
 
 
 def test_differences_give_the_range_of_many_numbers():
     runs = [Planned({"x": str(x), "y": y}, 0, {}, {"": {"rounds": str(5 * x)}}) for x in range(1, 9) for y in "ab"]
-    assert describe_differences(runs) == ["Cells differ in rounds: from 5 for x=1, to 40 for x=8."]
+    assert list_differences(runs) == ["Cells differ in rounds: from 5 for x=1, to 40 for x=8."]
 
 
 def test_differences_name_cells_by_few_labels():
@@ -76,7 +81,7 @@ def test_differences_name_cells_by_few_labels():
         taken = "median" if screen == "median" or graph == "ring" or attackers == "2" else "krum"
         labels = {"screen": screen, "topology": graph, "byzantine": attackers}
         runs.append(Planned(labels, 0, {"": {"screen": screen}}, {"": {"screen": taken}}))
-    assert describe_differences(runs) == [
+    assert list_differences(runs) == [
         "Cells differ in screen: with screen=auto, median for topology=ring, or byzantine=2; otherwise krum."
     ]
 
@@ -89,7 +94,7 @@ def tabulate(placements: dict[str, set[int]], **layout):
         ranks = {rank: {"test_rmse": float(rank)} for rank in range(5) if rank not in attackers}
         results.append(Result({"byzantine": label}, 0, ranks, {}, 0.0, tasks=tasks))
     table = summarise(results, {"byzantine": [*placements]}, Layout(("byzantine",), **layout))
-    return [table.cells[row, ""].mean for row in table.rows], " ".join(table.notes)
+    return [table.cells[row, ""].mean for row in table.rows], " ".join(note.text for note in table.notes)
 
 
 def test_nested_placements_score_the_ranks_that_are_always_honest():
@@ -109,18 +114,23 @@ def test_every_form_of_a_table_names_the_differences(command):
     rounds = {run.taken[""]["rounds"] for run in known(Path("study")).values() if "algorithm laplacian" in run.taken}
     assert len(rounds) == 2
     command("report study --html")
-    latex = [line.partition(r"\footnotesize")[2] for line in Path("study/table.tex").read_text().splitlines()[1:]]
-    forms = [" ".join(line.removesuffix(r"} \\") for line in latex), Path("study/study.html").read_text()]
-    forms += [command(f"report study --format {form}") for form in ("text", "markdown", "csv", "json")]
+    latex = Path("study/table.tex").read_text()
+    complete = [Path("study", name).read_text() for name in ("study.html", "table-notes.txt")]
+    complete += [latex.partition("\n")[0], *(command(f"report study --format {form}") for form in ("csv", "json"))]
+    for form in complete:
+        assert all(f"{count} for byzantine=" in form for count in rounds)
+        assert "b of trimmed-mean: 1 for byzantine=0; 2 for byzantine=2" in form
+        assert "laplacian has solver=gradient" in form
+        assert "scale of their data truthfully" in form
+    brief = [" ".join(line.partition(r"\footnotesize")[2].removesuffix(r"} \\") for line in latex.splitlines())]
+    brief += [command(f"report study --format {form}") for form in ("text", "markdown")]
     if Path("study/figure.png").exists():
-        forms += [Path("study/figure.txt").read_text()]
-    for form in forms:
+        brief += [Path("study/figure.txt").read_text()]
+    for form in brief:
         words = " ".join(form.split())
-        assert all(f"{count} for byzantine=" in words for count in rounds)
-        assert "b of trimmed-mean: 1 for byzantine=0; 2 for byzantine=2" in words
-        assert "laplacian has solver=gradient" in words
-        assert "the 4 of 6 ranks" in words
-        assert "scale of their data truthfully" in words
+        assert re.search(r"Cells also differ in [^.]*rounds[^.]*b of trimmed-mean", words)
+        assert "the 4 of 6" in words
+        assert "truthfully" not in words
 
 
 def test_a_named_solver_stays_and_its_loss_is_named(command):

@@ -9,10 +9,9 @@ from subprocess import CompletedProcess
 
 import pytest
 
-from dmtl.cli import study as command
 from dmtl.cli.main import cli
 from dmtl.core.errors import TransportError
-from dmtl.study import runs
+from dmtl.study import _planning, runs
 
 OPTIONS = ("study", "--data", "synthetic:rows=20,tasks=4", "--topology", "complete", "--rounds", "3", "--jobs", "1")
 METHODS = "algorithm=" + ",".join(f"laplacian:strength={strength}" for strength in range(1, 7))
@@ -27,8 +26,8 @@ def test_a_part_plans_its_own_runs_and_has_the_grid_of_the_whole_study(tmp_path,
     options = ("--over", METHODS, *attacks, "--seeds", "2", "--out")
     start(*options, str(tmp_path / "whole"))
     planned = []
-    plan = command.plan
-    monkeypatch.setattr(command, "plan", lambda config: planned.append(config) or plan(config))
+    plan = _planning.plan
+    monkeypatch.setattr(_planning, "plan", lambda config: planned.append(config) or plan(config))
     start(*options, str(tmp_path / "part"), "--part", "9/30")
     assert len(runs.known(tmp_path / "part")) == 1
     assert len(planned) == 1 + bool(attacks)  # One more plan tells how ranks learn alone.

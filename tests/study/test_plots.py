@@ -11,12 +11,12 @@ import pandas as pd
 import pytest
 
 import dmtl as package
-from dmtl.cli.study import _split_pair
 from dmtl.experiment.config import load
 from dmtl.results.files import list_ranks, read_events
 from dmtl.results.report.figures import errors
 from dmtl.results.report.metrics import summarise
 from dmtl.results.report.reader import read_run
+from dmtl.study._planning import split_pair
 from dmtl.study._plots import drawing
 from dmtl.study._plots.sources import arrange_runs
 from tests.releases.store import STORED, STUDY
@@ -195,7 +195,7 @@ def test_auto_is_marked_beyond_its_guarantee_also_in_a_study_that_did_not_record
     ],
 )
 def test_a_method_is_told_from_its_screen(method, screen):
-    assert _split_pair(f"{method}/{screen}".rstrip("/")) == (method, screen)
+    assert split_pair(f"{method}/{screen}".rstrip("/")) == (method, screen)
 
 
 def test_each_figure_that_is_asked_for_is_written_or_refused():

@@ -89,7 +89,9 @@ def number(value: float | None, sign: bool = False) -> str:
 
 def name_metric(metric: str) -> str:
     """Return the name of a metric in a sentence or on an axis."""
-    return "training loss" if metric == "loss" else metric.replace("_", " ").replace("rmse", "RMSE")
+    return (
+        "training loss" if metric == "loss" else metric.replace("_", " ").replace("rmse", "RMSE").replace("auc", "AUC")
+    )
 
 
 def significant(value: float | None) -> str:

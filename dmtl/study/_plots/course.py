@@ -13,6 +13,7 @@ import numpy as np
 
 from dmtl._inputs.files import read_text
 from dmtl.core.errors import DmtlError
+from dmtl.core.message_status import WORDS
 from dmtl.core.types import Mat, Vec
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import read_models
@@ -23,7 +24,7 @@ from dmtl.results.report.hindsight import refuse_code
 from dmtl.results.report.metrics import compute_series
 from dmtl.results.report.reader import Run
 from dmtl.runtime.evaluation import Evaluation
-from dmtl.runtime.observers import Observer
+from dmtl.runtime.observers import Observer, TrustLog
 
 CURVES = "curves"
 """The folder in which a study has a file for each run."""
@@ -170,6 +171,33 @@ class CourseLog(Observer):
         names = () if config.features else plan.pool.features
         _add_models(course, self.models, config.algorithm["name"], config.task or {}, plan.pool.classes, names)
         return course
+
+
+class MessageLog(TrustLog):
+    """Logs the status of messages only until each honest rank has used an honest one, and an attacker was heard."""
+
+    def __init__(self, plan: Plan) -> None:
+        super().__init__()
+        self._byzantine = plan.byzantine
+        self._isolated = set(range(plan.topology.size)).difference(plan.byzantine)
+        self._is_attack_unheard = bool(plan.byzantine)
+
+    def on_evaluation(self, evaluation: Evaluation) -> None:
+        """Keep the status of each message, unless earlier ones have settled both questions."""
+        if not (evaluation.round and evaluation.nodes[0].message_shape[0]):
+            return
+        if not (self._isolated or self._is_attack_unheard):
+            return
+        super().on_evaluation(evaluation)
+        for view in (node.view for node in evaluation.nodes if node.view.rank not in self._byzantine):
+            seen = self.rounds[view.rank][-1]
+            for source, code in zip(
+                view.sources, seen["status"] if np.isfinite(seen["trust"]).all() else (), strict=False
+            ):
+                if source in self._byzantine:
+                    self._is_attack_unheard &= WORDS[code].endswith(("absent", "invalid"))
+                elif not WORDS[code].startswith("rejected"):
+                    self._isolated.discard(view.rank)
 
 
 class DisagreementLog(Observer):

@@ -32,6 +32,7 @@ from dmtl.study._plots.course import CURVES, Course, CourseLog, DisagreementLog,
 from dmtl.study._plots.objective import CONVEX, Objective
 from dmtl.study._results import Grid, Result
 from dmtl.study.statistics import METHOD, Layout, describe_comparison
+from dmtl.study.tables import condense_notes
 
 _WITHOUT_FILES = {"checkpoint_every": 0, "timeline": False, "trace": False, "force": True}
 
@@ -180,7 +181,7 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
 
     chosen = [result for result in results if layout.includes(result)]
     # A stored curve is the mean over all honest ranks of its run.
-    notes = [*grid.notes, *describe_comparison(chosen, chosen)]
+    notes = condense_notes(describe_comparison(chosen, chosen))
     sources = []
     for result in results:
         if layout.includes(result):

@@ -1,0 +1,338 @@
+"""``dmtl.run_study``: the command ``dmtl study`` as a function, and its result."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from numbers import Real
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any
+from uuid import uuid4
+
+from dmtl.api._experiment import describe_experiment
+from dmtl.core.errors import ConfigError
+from dmtl.data.optional import optional_module
+from dmtl.data.tables.frames import to_pandas
+from dmtl.experiment._inferences import log_inferences
+from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine, spelled
+from dmtl.results.report.reader import spec_text
+from dmtl.runtime.observers import warn
+from dmtl.study._figures import choose_width, make_figure
+from dmtl.study._outputs import describe_failures, make_table, write_outputs
+from dmtl.study._planning import judge_earlier_runs, plan_study, read_done
+from dmtl.study._results import Grid, read_format
+from dmtl.study.grid import Study, name_setting, read_study
+from dmtl.study.runs import FILE, Done, compute, run_once, shown
+from dmtl.study.statistics import Layout, Table
+from dmtl.study.tables import format_html, formatted, list_cells, list_legend
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+__all__ = ["StudyResult", "run_study"]
+
+_KEYWORDS = {"graph": "topology", "task": "task_column", "every": "eval_every"}
+"""The keywords of ``simulate`` that the command names otherwise."""
+
+
+@dataclass(frozen=True, repr=False)
+class StudyResult:
+    """The outcome of `run_study`, which prints as the table of ``dmtl study``.
+
+    Parameters
+    ----------
+    warnings : tuple of str
+        Why runs have failed, and the warnings of the runs for which the table has no mark.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> study = dmtl.run_study({"algorithm": ["local", "pdmm"]}, seeds=2, ranks=4, rounds=50)
+    >>> study.summary("loss")["algorithm"].tolist()
+    ['local', 'pdmm']
+    """
+
+    warnings: tuple[str, ...]
+    _grid: Grid = field(kw_only=True)
+    _done: Mapping[str, Done] = field(kw_only=True)
+    _format: int = field(kw_only=True)
+
+    @property
+    def runs(self) -> Any:
+        """A pandas frame with a row for each run and rank, as in ``results.csv``; Byzantine ranks are included."""
+        return optional_module("runs", "pandas", "pandas").DataFrame(self._grid.list_rows(self._done))
+
+    @property
+    def notes(self) -> tuple[str, ...]:
+        """All sentences on the default table, including those that it does not print."""
+        return tuple(list_legend(self._tabulate()))
+
+    def summary(self, metric: str = "", **layout: Any) -> Any:
+        """Tabulate the mean of a metric over the honest ranks and the seeds.
+
+        Parameters
+        ----------
+        metric : str, optional
+            A metric among the columns of `runs`, or ``"accuracy"``, ``"auc"`` or ``"log_loss"``. The default is the
+            test error, or the AUC if classes are rare.
+        **layout
+            The `layout` is that of ``dmtl report``: ``rows=["topology", "algorithm"]``, ``columns="attack"``,
+            ``where={"byzantine": ["20%"]}``, ``against={"algorithm": "alone"}`` and ``worst="attack"`` or ``"rank"``.
+
+        Returns
+        -------
+        pandas.DataFrame
+            A row for each cell: its settings, the ``metric``, the ``mean``, half its 95 % interval as ``spread``,
+            whether it is ``best`` beyond chance, and the marks that any cell has. ``attrs["notes"]`` says how to
+            read it, for example over which settings it averages.
+
+        Raises
+        ------
+        ConfigError
+            If the study has no such metric, setting or value.
+        """
+        table = self._tabulate(metric, **layout)
+        frame = optional_module("summary", "pandas", "pandas").DataFrame(list_cells(table))
+        frame.insert(frame.columns.get_loc("mean"), "metric", table.layout.metric)
+        frame.attrs["notes"] = list_legend(table)
+        return frame
+
+    def table(self, metric: str = "", *, format: str = "text", **layout: Any) -> str:
+        """Format the table with its essential notes.
+
+        Parameters
+        ----------
+        metric : str, optional
+            The metric, as for `summary`.
+        format : {"text", "markdown", "latex", "csv", "json"}, default="text"
+            The format. LaTeX needs the package ``booktabs``.
+        **layout
+            The `layout`, as for `summary`.
+
+        Returns
+        -------
+        str
+            The table.
+        """
+        return formatted(self._tabulate(metric, **layout)._replace(notes_file="the attribute 'notes'"), format)
+
+    def plot(self, metric: str = "", **layout: Any) -> Figure:
+        """Draw the table as a figure for a paper, which needs ``dmtl[report]``.
+
+        Parameters
+        ----------
+        metric : str, optional
+            The metric, as for `summary`.
+        **layout
+            The `layout`, as for `summary`.
+
+        Returns
+        -------
+        matplotlib.figure.Figure
+            The means with their intervals; over Byzantine ranks as curves, and over data sets as mean places.
+        """
+        table = self._tabulate(metric, **layout)
+        return make_figure(table, choose_width(table), self._grid.list_results(self._done))
+
+    def __repr__(self) -> str:
+        try:
+            return self.table().rstrip()
+        except ConfigError as error:
+            return f"<StudyResult without a common table: {error}>"
+
+    def _repr_html_(self) -> str | None:
+        try:
+            return format_html(self._tabulate())
+        except ConfigError:
+            return None
+
+    def _tabulate(self, metric: str = "", **options: Any) -> Table:
+        if wrong := options.keys() - {"rows", "columns", "where", "against", "worst"}:
+            raise ConfigError(f"a table has no option {min(wrong)!r}. Give rows, columns, where, against or worst.")
+        worst = [*map(_name_option, _as_list(options.get("worst", ())))]
+        layout = Layout(
+            tuple(map(_name_option, _as_list(options.get("rows", ())))),
+            _name_option(options.get("columns", "")),
+            metric,
+            {_name_option(name): [*map(_spell, _as_list(own))] for name, own in options.get("where", {}).items()},
+            {_name_option(name): _spell(value) for name, value in options.get("against", {}).items()},
+            ",".join(name for name in worst if name != "rank"),
+            "rank" in worst,
+        )
+        return make_table(self._grid, self._grid.list_results(self._done), layout, self._format)
+
+
+def run_study(
+    over: Mapping[str, Iterable[Any] | Mapping[str, Any]],
+    *,
+    seeds: int = 5,
+    out: str | Path | None = None,
+    jobs: int = 1,
+    **options: Any,
+) -> StudyResult:
+    """Run all combinations of some settings with several seeds, as ``dmtl study`` does.
+
+    Parameters
+    ----------
+    over : mapping of str to list or mapping
+        The values to compare for each option, such as ``{"screen": ["average", "median"], "byzantine": [0, "20%"]}``.
+        A mapping in place of the list gives the values their names in the table, as in ``{"roads": graph}``. The value
+        None leaves an option out, and ``"laplacian/median"`` is a method with its screen.
+    seeds : int, default=5
+        The number of seeds of each combination.
+    out : str or pathlib.Path, optional
+        A folder that keeps the study for ``dmtl report``. Runs that it has are not computed again, unless a component
+        is an object of your own class, whose code may have changed. By default the folder is temporary.
+    jobs : int, default=1
+        The number of runs side by side. With more than 1, a script needs the guard ``if __name__ == "__main__":``,
+        and components of your own must be given as text, such as ``"own.py:Screen"``.
+    **options
+        The `options` that all runs share, as for `simulate` with ``data``: for example ``data="produc"``,
+        ``topology="complete"`` or ``rounds=100``. Of a frame or file, ``target`` and ``task`` name two columns.
+
+    Returns
+    -------
+    StudyResult
+        The table, its figure and the results of all runs. The warnings are also issued with `warnings.warn`.
+
+    Raises
+    ------
+    ConfigError
+        If an argument is invalid. A combination that is refused or diverges only marks its cell.
+    DmtlError
+        If no run has results.
+
+    Examples
+    --------
+    Two screens face one attacker among six states:
+
+    >>> import dmtl
+    >>> study = dmtl.run_study(
+    ...     {"screen": ["average", "median"]},
+    ...     data="produc", tasks="0-5", topology="complete", algorithm="laplacian", byzantine=1, rounds=50, seeds=2,
+    ... )
+    >>> study.summary()["screen"].tolist()
+    ['average', 'median', 'alone']
+    >>> figure = study.plot()
+    """
+    if not (isinstance(jobs, int) and jobs >= 1):
+        raise ConfigError(f"jobs is {jobs!r}. Give the number of runs side by side, which is at least 1.")
+    study = _describe_study(over, seeds, options)
+    values = [*study.fixed.values(), *(value for own in study.labelled.values() for value in own.values())]
+    has_own_objects = any(map(_is_own_object, values))
+    if has_own_objects and jobs > 1:
+        raise ConfigError("objects of your own classes run only with jobs=1. Or name them as in 'own.py:Screen'.")
+    with TemporaryDirectory(prefix="dmtl-") as temporary:
+        folder = Path(out or temporary).expanduser()
+        number = read_format(folder)
+        planned = plan_study(study, number, _read_options, key_suffix=f"-{uuid4().hex}" * has_own_objects)
+        log_inferences(dict.fromkeys(planned.inferences))
+        grid = planned.grid
+        done = read_done(folder, grid.settings)
+        grid.write(folder, number)
+        done |= judge_earlier_runs(folder, grid, done, grid.settings, FILE)
+        missing = {key: raw for key, raw in grid.settings.items() if key not in done}
+        computed = compute(missing, folder, jobs, FILE, partial(run_once, study=folder))
+        done |= {run.key: run for run in shown(computed, len(missing))}
+        _, run_warnings = write_outputs(folder, grid, done, has_paper=bool(out))
+    warnings = (*describe_failures(run.why for run in done.values()), *run_warnings)
+    log_inferences(grid.describe_following(done))
+    warn(warnings)
+    return StudyResult(warnings, _grid=grid._replace(settings=_keep_test_sets(grid)), _done=done, _format=number)
+
+
+def _keep_test_sets(grid: Grid) -> dict[str, dict[str, Any]]:
+    """Return the only setting of the runs that a table reads, so that a result holds neither data nor objects."""
+    return {key: {"test_set": raw.get("test_set", "own")} for key, raw in grid.settings.items()}
+
+
+def _describe_study(over: Any, seeds: int, options: Mapping[str, Any]) -> Study:
+    if not (isinstance(over, Mapping) and over):
+        raise ConfigError(f"over is {over!r}. Give the values to compare, as in {{'algorithm': ['local', 'auto']}}.")
+    labelled = {_name_option(name): _label_values(_name_option(name), values) for name, values in over.items()}
+    fixed = {_name_option(name): value for name, value in options.items() if value is not None}
+    if repeated := fixed.keys() & labelled.keys():
+        raise ConfigError(f"{min(repeated)} is given in over and as a keyword. Leave out one of them.")
+    study = read_study("", fixed, {name: [*values] for name, values in labelled.items()}, seeds)
+    return study._replace(labelled=labelled)
+
+
+def _name_option(keyword: str) -> str:
+    return _KEYWORDS.get(keyword) or name_setting(keyword)
+
+
+def _label_values(option: str, values: Any) -> dict[str, Any]:
+    """Return the values of an option by their names in the table."""
+    if isinstance(values, str) or not isinstance(values, Iterable) or hasattr(values, "columns"):
+        raise ConfigError(f"over[{option!r}] is of type {type(values).__name__}. Give a list of values.")
+    if isinstance(values, Mapping):
+        pairs = [(str(label), value) for label, value in values.items()]
+    else:
+        pairs = [(_make_label(option, value), value) for value in values]
+    if not pairs or len(dict(pairs)) < len(pairs):
+        raise ConfigError(f"over[{option!r}] has {[label for label, _ in pairs]}. Give values with different names.")
+    objects = {id(value): _make_label(option, value) for _, value in pairs if _is_own_object(value)}
+    if len(set(objects.values())) < len(objects):
+        raise ConfigError(
+            f"over[{option!r}] has objects with the same class and settings, whose runs could not be told apart. Make "
+            "what differs a field of a dataclass."
+        )
+    return {label: _spell(value) if _is_scalar(value) else value for label, value in pairs}
+
+
+def _make_label(option: str, value: Any) -> str:
+    if _is_scalar(value):
+        return _spell(value)
+    if any(hasattr(value, name) for name in ("columns", "nodes", "ndim")) and option in ("data", "topology"):
+        raise ConfigError(f"over[{option!r}] has a frame or a graph without a name. Give {{'NAME': value, ...}}.")
+    if option in ("attack", "poison"):
+        return spec_text(spelled("byzantine", [{option: value}])[0][option])
+    if option in (*SPEC_KEYS, "screen"):
+        specs = spelled(option, value)
+        return "+".join(map(spec_text, specs if isinstance(specs, list) else [specs])).removeprefix("__main__:")
+    return str(value)
+
+
+def _is_scalar(value: Any) -> bool:
+    return value is None or isinstance(value, str | Real | os.PathLike)
+
+
+def _spell(value: Any) -> str:
+    """Return a number, a path, a truth value or None as the command line has it."""
+    return str(value).lower() if value is None or isinstance(value, bool) else str(value)
+
+
+def _as_list(values: Any) -> Sequence[Any]:
+    return [values] if _is_scalar(values) else list(values)
+
+
+def _is_own_object(value: Any) -> bool:
+    """Return whether a value is or contains an object whose behaviour its settings do not determine."""
+    if isinstance(value, Mapping | list | tuple):
+        return any(map(_is_own_object, value.values() if isinstance(value, Mapping) else value))
+    package = type(value).__module__.partition(".")[0]
+    if package == "dmtl":
+        return any(_is_own_object(getattr(value, name)) for name in getattr(value, "__dataclass_fields__", ()))
+    is_plain = package in ("builtins", "numpy", "networkx", "scipy", "pandas", "polars", "pathlib")
+    return not is_plain or (callable(value) and package == "builtins")
+
+
+def _read_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the settings of one run. The spec of a frame gains a digest of its cells, which identifies the run."""
+    arguments = dict(options)
+    data = arguments.pop("data", DEFAULTS["data"])
+    tasks = arguments.pop("tasks", None)
+    assignments = arguments.pop("assignments", ())
+    settings = combine(describe_experiment(data, tasks, arguments, {}), {}, assignments)
+    if settings["data"]["name"] == "frame":
+        frame = to_pandas(data)
+        cells = optional_module("data", "pandas", "pandas").util.hash_pandas_object(frame, index=False)
+        columns = [(name, repr(kind)) for name, kind in frame.dtypes.items()]
+        digest = hashlib.sha256(repr(columns).encode() + cells.to_numpy().tobytes()).hexdigest()
+        settings["data"]["path"] += f" {digest}"
+    # Graphs and other objects become specs, which can be stored and compared.
+    return {key: value if isinstance(value, str) else spelled(key, value) for key, value in settings.items()}

@@ -1,0 +1,173 @@
+"""What a study shows of its runs: the default table, its files, and the warnings of the runs."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from importlib.util import find_spec
+from io import TextIOWrapper
+from pathlib import Path
+
+from dmtl._inputs.kinds import Kind, find_kind
+from dmtl._inputs.text import csv_cell, visible
+from dmtl.core.errors import ConfigError, DmtlError
+from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS, FIRST_FORMAT_WITH_T_TESTS
+from dmtl.results.folder import replacing, writing
+from dmtl.study._comparison import Note, list_replacements
+from dmtl.study._figures import choose_width, draw
+from dmtl.study._former_stars import restore_former_stars
+from dmtl.study._planning import THREATS, split_pair
+from dmtl.study._results import OWN, Grid, Ranks, Result, read_format
+from dmtl.study.runs import Done
+from dmtl.study.statistics import METHOD, Layout, Table, summarise
+from dmtl.study.tables import formatted, list_legend
+
+__all__ = ["NOTES", "RESULTS", "describe_failures", "find_notes", "list_warnings", "make_table", "write_outputs"]
+
+RESULTS = "results.csv"
+"""The file with a line for each run and rank."""
+NOTES = "table-notes.txt"
+"""The file with all notes on the table, and with the warnings of all runs."""
+_SHOWN_IN_TABLE = (Kind.FORCED, Kind.UNBOUNDED, Kind.VOID_BOUND, Kind.DEGENERATE)
+"""The warnings for which the table has a mark or a note."""
+
+
+def write_outputs(
+    folder: Path, grid: Grid, done: Mapping[str, Done], has_paper: bool = True
+) -> tuple[Table | None, list[str]]:
+    """Write the files of a finished study, and return its table and the warnings for the user.
+
+    With ``has_paper``, a study of defences also gets its table as CSV and LaTeX, and one over Byzantine ranks its
+    figure. There is no table if the runs have no common metric. Raises DmtlError if no run has results.
+    """
+    _write_results(folder / RESULTS, grid, done)
+    number = read_format(folder)
+    results = grid.list_results(done)
+    try:
+        table = make_table(grid, results, Layout(()), number)
+    except ConfigError as error:  # The report lets the user choose a metric.
+        return None, [f"there is no common table: {error}", *list_warnings(grid, done.values(), number, True)]
+    all_warnings = list_warnings(grid, done.values(), number, is_complete=True)
+    notes = [*list_legend(table), *(f"Warning: {text}" for text in all_warnings)]
+    _write_text(folder / NOTES, "".join(f"{visible(note)}\n" for note in notes))
+    table = table._replace(notes_file=str(folder / NOTES))
+    warnings = list_warnings(grid, done.values(), number)
+    if has_paper and grid.references:
+        _write_text(folder / "table.csv", formatted(table, "csv"))
+        _write_text(folder / "table.tex", formatted(table, "latex"))
+    if has_paper and grid.references and table.layout.columns == "byzantine":
+        if find_spec("matplotlib") is None:
+            return table, [
+                *warnings,
+                "the figure needs matplotlib: pip install 'dmtl[report]', and start the study again",
+            ]
+        for name in ("figure.png", "figure.pdf"):
+            draw(table, folder / name, choose_width(table), results)
+    return table, warnings
+
+
+def find_notes(folder: Path) -> str:
+    """Return the path of a study's notes; empty if it is unfinished, or an earlier release has finished it."""
+    return str(folder / NOTES) if (folder / NOTES).is_file() else ""
+
+
+def make_table(grid: Grid, results: Sequence[Result], layout: Layout, number: int) -> Table:
+    """Return the table of a study that began in the format ``number``, with defaults for an open layout."""
+    if layout.metric == "accuracy":
+        results = [one._replace(ranks=_add_accuracy(one.ranks), alone=_add_accuracy(one.alone)) for one in results]
+    table = summarise(results, grid.over, _choose_layout(grid, layout), number >= FIRST_FORMAT_WITH_MATCHED_CELLS)
+    table = table._replace(notes=[*(Note(text, is_essential=False) for text in grid.notes), *table.notes])
+    return restore_former_stars(table, results) if number < FIRST_FORMAT_WITH_T_TESTS else table
+
+
+def describe_failures(reasons: Iterable[str], failure: str = "failed") -> list[str]:
+    """Return the reasons why runs have no results, each kind once."""
+    return [
+        f"{runs} diverged{example}: {reason.removeprefix('diverged: ')}"
+        if find_kind(reason) == Kind.DIVERGED
+        else f"{runs} {failure}{example}: {reason}"
+        for runs, example, reason in _group(filter(None, reasons))
+    ]
+
+
+def list_warnings(grid: Grid, runs: Iterable[Done], number: int, is_complete: bool = False) -> list[str]:
+    """Return each kind of warning once, with the number of its runs; those in the table only if ``is_complete``."""
+    texts = [
+        text
+        for run in runs
+        for text in run.warnings
+        if is_complete or not (find_kind(text) in _SHOWN_IN_TABLE or text in list_replacements(run.taken))
+    ]
+    warnings = [f"in {count}{example}: {text}" for count, example, text in _group(texts)]
+    methods = [split_pair(value)[0] for value in grid.over.get("algorithm", ())]
+    has_several_cells = len(set(methods)) < len(methods) or grid.over.keys() - {"algorithm", "data"}
+    if has_several_cells and number < FIRST_FORMAT_WITH_MATCHED_CELLS:
+        warnings.append(
+            "an earlier release began this study, so its cells may differ in their solver, rounds and scored "
+            "ranks without saying so. Repeat it with another --out."
+        )
+    return warnings
+
+
+def _group(sentences: Iterable[str]) -> Iterator[tuple[str, str, str]]:
+    """Yield "N runs", ", for example" if they differ, and the first of the sentences that differ only in numbers."""
+    kinds: dict[str, list[str]] = {}
+    for sentence in sentences:
+        kinds.setdefault(re.sub(r"\d[\d.e+-]*", "", sentence), []).append(sentence)
+    for alike in kinds.values():
+        yield f"{len(alike)} run{'s' * (len(alike) > 1)}", ", for example" * (len(set(alike)) > 1), alike[0]
+
+
+def _add_accuracy(ranks: Ranks) -> Ranks:
+    def derive(metrics: Mapping[str, float | None]) -> dict[str, float]:
+        errors = {prefix: metrics.get(f"{prefix}test_error") for prefix in ("", OWN)}
+        return {f"{prefix}accuracy": 1 - error for prefix, error in errors.items() if error is not None}
+
+    return {rank: {**metrics, **derive(metrics)} for rank, metrics in ranks.items()}
+
+
+def _choose_layout(grid: Grid, given: Layout) -> Layout:
+    """Fill in the rows and the columns that the user has left open.
+
+    They are the first settings that vary. A study over Byzantine ranks has a column for each number of them, shows the
+    worst attack, and has all other settings as rows, so that it averages over none. Another study of defences has a
+    column for each attack, and a row for each graph and screen.
+    """
+    named = (*given.rows, given.columns, given.worst)
+    free = [name for name in grid.over if name not in named]
+    varied = [name for name in free if len(given.where.get(name, grid.over[name])) > 1]
+    if "byzantine" in grid.over and not given.rows and given.columns in ("", "byzantine"):
+        worst = given.worst or ("attack" if "attack" in varied else "")
+        groups = [name for name in varied if name not in (*METHOD, "byzantine", worst)]
+        if rows := (*groups, *(name for name in METHOD if name in free)):
+            return given._replace(rows=rows, columns="byzantine", worst=worst)
+    threat = next((name for name in THREATS if name in varied), "")
+    if "byzantine" not in grid.over and not given.rows and (grid.references or (threat and len(varied) > 2)):
+        groups = [name for name in varied if name not in METHOD]
+        columns = given.columns or threat or next(reversed(groups), "")
+        if rows := (*(name for name in groups if name != columns), *(name for name in METHOD if name in free)):
+            return given._replace(rows=rows, columns=columns)
+    rows = given.rows or tuple((varied or free or [*grid.over])[:1])
+    columns = given.columns or next((name for name in varied if name not in rows), "")
+    return given._replace(rows=rows, columns=columns)
+
+
+def _write_results(path: Path, grid: Grid, done: Mapping[str, Done]) -> None:
+    rows = grid.list_rows(done)
+    if not rows:
+        raise DmtlError(f"no run has results. {next((run.why for run in done.values() if run.why), '')}")
+    names = dict.fromkeys(name for row in rows for name in row)
+    # A metric that the first run lacks still comes before the costs.
+    columns = sorted(
+        names, key=lambda name: name in ("bytes", "seconds", "beyond_guarantee") or name.startswith("alone_")
+    )
+    with writing(path.parent), replacing(path) as binary, TextIOWrapper(binary, "utf-8", newline="") as file:
+        writer = csv.DictWriter(file, columns, lineterminator="\n")
+        writer.writeheader()
+        writer.writerows({name: csv_cell(value) for name, value in row.items()} for row in rows)
+
+
+def _write_text(path: Path, text: str) -> None:
+    with writing(path.parent), replacing(path) as file:
+        file.write(text.encode())

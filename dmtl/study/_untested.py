@@ -1,0 +1,133 @@
+"""Notes on the cells of a study that did not test what their labels name.
+
+Each note follows from what the runs did: the graph that they built, the messages that they used, and the figures that
+they reached. Identical results reveal any setting without effect, so they are the net for causes that nothing else
+names. They are not mentioned where another note gives the cause, or where nobody would expect a difference.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from math import isclose
+
+from dmtl._inputs.kinds import Kind, find_kind
+from dmtl.results.report.formatting import join_names
+from dmtl.study._comparison import Note, name_concerned
+from dmtl.study._results import Result
+
+__all__ = ["describe_untested"]
+
+_ATTACKING = ("byzantine", "attack", "poison")
+_MESSAGING = (*_ATTACKING, "topology", "weights", "screen", "compressor", "link", "time_varying")
+"""The settings that nobody expects to change a method without messages."""
+_COMPARED = ("loss", "test_loss", "test_rmse", "test_deviance", "test_error")
+_ROUNDING = 1e-9
+"""The relative difference up to which figures are identical. Sums in another order differ by less."""
+
+_Seeds = Mapping[int, Result]
+"""The runs of one combination."""
+
+
+def describe_untested(results: Sequence[Result]) -> list[Note]:
+    """Return the notes on degenerate or equal graphs, unused messages, attacks without effect and identical results."""
+    ended = [result for result in results if result.ranks]
+    attacked = [result for result in ended if result.share]
+    lattices = dict.fromkeys(text for run in ended for text in run.warnings if find_kind(text) == Kind.DEGENERATE)
+    notes = [Note(text[0].upper() + text[1:]) for text in lattices]
+    notes += _describe_runs(ended, _is_isolated, "the honest ranks used no honest message in any logged round")
+    notes += _describe_runs(
+        ended,
+        lambda run: len(run.ranks) > run.isolated >= len(run.ranks) / 2,
+        "at least half of the honest ranks used no honest message in any logged round",
+    )
+    notes += _describe_runs(
+        ended,
+        lambda run: 0 < run.isolated < len(run.ranks) / 2,
+        "some honest ranks used no honest message in any logged round",
+        is_essential=False,
+    )
+    notes += _describe_runs(
+        ended, lambda run: Kind.UNASKED in map(find_kind, run.warnings), "the method never called its screen"
+    )
+    notes += _describe_runs(attacked, lambda run: run.powerless, "the attack had no way to act, and tested no defence")
+    for setting in ended[0].settings if ended else ():
+        notes += _describe_identical(ended, setting)
+    return notes
+
+
+def _describe_runs(
+    runs: Sequence[Result], is_concerned: Callable[[Result], bool], clause: str, is_essential: bool = True
+) -> list[Note]:
+    concerned = [run.settings for run in runs if is_concerned(run)]
+    spared = [run.settings for run in runs if not is_concerned(run)]
+    return [Note(f"For {name_concerned(concerned, spared)}, {clause}.", is_essential)] if concerned else []
+
+
+def _describe_identical(runs: Sequence[Result], setting: str) -> Iterator[Note]:
+    """Yield a note for each set of values of a setting that give the same graph or the same results."""
+    by_context = defaultdict[tuple[tuple[str, str], ...], dict[str, dict[int, Result]]](lambda: defaultdict(dict))
+    for run in runs:
+        context = tuple(item for item in run.settings.items() if item[0] != setting)
+        by_context[context][run.settings[setting]][run.seed] = run
+    findings = defaultdict[tuple[str, tuple[str, ...]], list[tuple[tuple[str, str], ...]]](list)
+    compared = []
+    for context, cells in by_context.items():
+        graphs = _group_values(cells, _has_same_graph) if setting == "topology" else []
+        repeated = {value for values in graphs for value in values[1:]}
+        distinct = {value: seeds for value, seeds in cells.items() if value not in repeated}
+        is_open = not _is_explained([run for seeds in cells.values() for run in seeds.values()], setting)
+        compared += [context] * bool(is_open or graphs)
+        for values in graphs:
+            findings["are the same graph", values].append(context)
+        for values in _group_values(distinct, _has_same_results) if is_open else ():
+            if not _is_explained([run for value in values for run in cells[value].values()], setting):
+                findings["give identical results", values].append(context)
+    for (predicate, values), contexts in findings.items():
+        subject = join_names(values, len(values))
+        spared = [dict(context) for context in compared if context not in contexts]
+        scope = f" for {name_concerned(map(dict, contexts), spared)}" if spared else ""
+        yield Note(f"The values {subject} of {setting} {predicate}{scope}.")
+
+
+def _group_values(cells: Mapping[str, _Seeds], is_same: Callable[[Result, Result], bool]) -> list[tuple[str, ...]]:
+    """Return the sets of several values whose runs are the same on all seeds that they share."""
+    groups: list[list[str]] = []
+    for value, seeds in cells.items():
+        for group in groups:
+            pairs = [(run, seeds[seed]) for seed, run in cells[group[0]].items() if seed in seeds]
+            if pairs and all(is_same(*pair) for pair in pairs):
+                group.append(value)
+                break
+        else:
+            groups.append([value])
+    return [tuple(group) for group in groups if len(group) > 1]
+
+
+def _has_same_graph(first: Result, second: Result) -> bool:
+    return bool(first.graph) and first.graph == second.graph
+
+
+def _has_same_results(first: Result, second: Result) -> bool:
+    """Return whether the ranks that are honest in both runs have the same training loss and test figures."""
+    ranks = first.ranks.keys() & second.ranks.keys()
+    if not ranks or any(first.ranks[rank].get("loss") is None for rank in ranks):  # Error rates may agree by chance.
+        return False
+    pairs = ((first.ranks[rank].get(name), second.ranks[rank].get(name)) for rank in ranks for name in _COMPARED)
+    return all(
+        ours == theirs or (ours is not None and theirs is not None and isclose(ours, theirs, rel_tol=_ROUNDING))
+        for ours, theirs in pairs
+    )
+
+
+def _is_isolated(run: Result) -> bool:
+    return run.isolated >= len(run.ranks)
+
+
+def _is_explained(runs: Sequence[Result], setting: str) -> bool:
+    """Return whether it needs no further note that these runs, which differ in the setting, have the same results."""
+    if setting in _ATTACKING and all(run.powerless or not run.share for run in runs):
+        return True
+    return setting in _MESSAGING and all(
+        _is_isolated(run) or all(metrics.get("bytes") == 0 for metrics in run.ranks.values()) for run in runs
+    )

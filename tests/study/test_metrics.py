@@ -1,0 +1,103 @@
+"""A study has the figures of a run's report, and shows the AUC where classes are rare."""
+
+from __future__ import annotations
+
+import json
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from dmtl.experiment.config import load
+from dmtl.experiment.plan import plan_for_runner
+from dmtl.results.report.metrics import summarise
+from dmtl.results.report.reader import read_run
+from dmtl.runtime.runner import Runner
+from dmtl.study import statistics
+from dmtl.study._results import Result
+from dmtl.study.runs import run_on_mpi, run_once
+from tests.support.commands import dmtl
+
+RUN = {"data": "table.csv,target=y,task=site", "topology": "complete", "algorithm": "laplacian", "rounds": 9}
+
+
+@pytest.fixture(autouse=True)
+def _work_in_an_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def write_table(share):
+    rng = np.random.default_rng(0)
+    table = pd.DataFrame({"site": np.repeat(list("ABCD"), 100), "x": rng.normal(size=400), "z": rng.normal(size=400)})
+    risk = table["x"] + rng.normal(size=400)
+    table.assign(y=np.where(risk > risk.quantile(1 - share), "yes", "no")).to_csv("table.csv", index=False)
+
+
+def report(*options):
+    done = dmtl("report", "study", "--json", *options)
+    assert done.code == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+def run_study(*options):
+    done = dmtl("study", *(f"--{key}={value}" for key, value in RUN.items()), "--jobs=1", "--out=study", *options)
+    assert done.code == 0, done.stderr
+
+
+@pytest.mark.parametrize("run", [run_once, pytest.param(run_on_mpi, marks=pytest.mark.mpi)])
+def test_a_run_of_a_study_has_the_figures_of_its_report(run):
+    write_table(0.3)
+    raw = RUN | {"byzantine": "1", "screen": "cs-plus:b=1"}
+    assert dmtl("run", *(f"--{key}={value}" for key, value in raw.items()), "--force", "--out=run").code == 0
+    single = summarise(read_run("run"))
+    rows = run("", raw | {"force": True, "transport": "auto" if run is run_once else "sync"}).rows
+    expected = {
+        "test_auc": single.classes.auc,
+        "test_loss": single.classes.log_loss,
+        "test_calibration_error": single.classes.calibration_error,
+        **{
+            name: getattr(single, name)
+            for name in ("consensus_error", "disagreement", "trust_honest", "trust_byzantine")
+        },
+    }
+    assert pd.DataFrame(rows).query("not byzantine")[[*expected]].mean().to_dict() == pytest.approx(expected)
+
+
+@pytest.mark.parametrize(("share", "metric"), [(0.1, "test_auc"), (0.4, "test_error")])
+def test_the_default_metric_is_the_auc_for_rare_classes(share, metric):
+    write_table(share)
+    run_study("--over=loss=logistic", "--seeds=1")
+    table = report()
+    assert table["metric"] == metric
+    assert ("so the table shows the AUC" in table["legend"]) == (metric == "test_auc")
+
+
+def test_a_table_of_rare_classes_leaves_out_no_run_for_lack_of_an_auc():
+    metrics = {"with": {"test_error": 0.1, "test_auc": 0.8}, "without": {"test_error": 0.2}}
+    results = [Result({"task": name}, 0, {0: own}, {}, 0.0, minority_share=0.1) for name, own in metrics.items()]
+    table = statistics.summarise(results, {"task": [*metrics]}, statistics.Layout(("task",)))
+    assert [cell.mean for cell in table.cells.values()] == [0.1, 0.2]
+    assert "error rates say little" in table.notes[0].text
+
+
+def test_a_support_vector_machine_has_the_auc_of_its_margins():
+    area = pytest.importorskip("sklearn.metrics").roc_auc_score
+    write_table(0.2)
+    raw = RUN | {"algorithm": "mocha", "task": "hinge"}
+    runner = Runner(plan_for_runner(load(raw)), progress=False)
+    states = runner.run().states
+    tests = [node.task.parts.test for node in runner.nodes]
+    expected = [area(test.y, test.x @ state.x) for test, state in zip(tests, states, strict=True)]
+    rows = run_once("", raw).rows
+    assert [row["test_auc"] for row in rows] == pytest.approx(expected)
+    assert "test_calibration_error" not in rows[0]
+
+
+def test_the_worst_auc_is_the_lowest_and_personalised_cells_show_that_of_the_method():
+    write_table(0.1)
+    run_study("--screen=median", "--over=personalise=false,true", "--seeds=1")
+    plain, personalised = report("--metric=auc")["cells"]
+    assert personalised["method_mean"] == plain["mean"] != personalised["mean"]
+    areas = pd.read_csv("study/results.csv").query("not personalise")["test_auc"]
+    assert report("--worst=rank")["cells"][0]["mean"] == pytest.approx(areas.min())
+    assert dmtl("report", "study", "--metric=auc", "--html").code == 0

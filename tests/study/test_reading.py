@@ -1,0 +1,84 @@
+"""A table fits its reader: one block at 80 columns, few marks, and only the notes that matter."""
+
+from __future__ import annotations
+
+import re
+from itertools import product
+
+import pytest
+
+from dmtl.study.statistics import Cell, Layout, Table
+from dmtl.study.tables import formatted
+from tests.support.commands import dmtl
+
+SCREENS = ("average", "median", "krum:f=2", "cs-plus:b=2")
+ATTACKS = ("none", "sign-flip", "dissensus", "spectral")
+
+
+@pytest.fixture(autouse=True)
+def _use_80_columns(monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+
+
+def make_table(is_unconverged, beyond=False):
+    rows = tuple((screen,) for screen in (*SCREENS, "alone"))
+    cells = {
+        (row, attack): Cell(0.123, 0.045, seeds=5, beyond=beyond and row[0] in SCREENS[:2])._replace(
+            unconverged=row != ("alone",) and is_unconverged(row[0], attack)
+        )
+        for row, attack in product(rows, ATTACKS)
+    }
+    return Table(Layout(("screen",), "attack", "test_error"), rows, ATTACKS, cells, {}, 5)
+
+
+@pytest.mark.parametrize(
+    ("is_unconverged", "sentence", "marks"),
+    [
+        (lambda screen, attack: True, "All cells except alone: not", 0),
+        (lambda screen, attack: screen != "median", "All cells except alone, and median: not", 0),
+        (lambda screen, attack: attack != "none", "All cells except alone, and none: not", 0),
+        (lambda screen, attack: (screen, attack) != ("median", "none"), "alone, and median with none: not", 0),
+        (lambda screen, attack: SCREENS.index(screen) != ATTACKS.index(attack), "(u): not", 13),
+        (lambda screen, attack: screen == "median", "(u): not", 5),
+    ],
+)
+def test_a_mark_that_nearly_all_cells_share_becomes_one_sentence(is_unconverged, sentence, marks):
+    table = make_table(is_unconverged)
+    assert sentence in formatted(table, "text")
+    assert formatted(table, "text").count("(u)") == formatted(table, "latex").count(r"\ddag") == marks
+    unconverged = sum(cell.unconverged for cell in table.cells.values())
+    assert formatted(table, "json").count('"unconverged": 1') == unconverged
+
+
+def test_intervals_move_to_a_second_line_before_a_table_breaks():
+    body = formatted(make_table(lambda screen, _: screen == "median", beyond=True), "text").split("\n\ntest_error")[0]
+    assert "\n\n" not in body
+    assert max(map(len, body.splitlines())) <= 80
+    assert body.count("0.123") == body.count("+- 0.045") == 20
+
+
+def test_conditions_become_headings_before_a_table_breaks():
+    rows = tuple(product(("ring", "random-regular:d=6"), ("empirical-bayes", "laplacian/auto")))
+    cells = {position: Cell(4.1, 1.023, seeds=5, own=6.73) for position in product(rows, ("0", "20%"))}
+    cells[rows[0], "20%"] = Cell(14.2, 0.01, seeds=5, own=6.73, beyond=True, unconverged=True)
+    table = Table(Layout(("topology", "algorithm"), "byzantine", "test_rmse"), rows, ("0", "20%"), cells, {}, 5)
+    head, _, *lines = (" ".join(line.split()) for line in formatted(table, "text").split("\n\n")[0].splitlines())
+    assert head == "algorithm byzantine=0 byzantine=20%"
+    assert lines[:2] == ["topology ring", "empirical-bayes 4.10 +- 1.02 [6.73] 14.2 +- 0.010 [6.73] (!) (u)"]
+    assert lines[3:5] == ["topology random-regular:d=6", "empirical-bayes 4.10 +- 1.02 [6.73] 4.10 +- 1.02 [6.73]"]
+    body = re.search(r"\\toprule\n(.*)\\bottomrule", formatted(table, "latex"), re.DOTALL)[1]
+    assert [line.count("&") for line in body.splitlines() if line.endswith(r"\\")] == [2, 3, 3, 3, 3, 3]
+
+
+def test_notes_that_do_not_change_the_reading_are_printed_only_if_no_file_has_them(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    options = "--ranks 6 --topology complete --rounds 5 --algorithm laplacian --screen trimmed-mean --attack gaussian"
+    study = dmtl("study", *options.split(), "--over=byzantine=0,3", "--seeds=1", "--jobs=1", "--out=study")
+    notes = tmp_path / "study" / "table-notes.txt"
+    assert "All notes are in study/table-notes.txt." in study.stdout
+    assert "Cells also differ in b of trimmed-mean." in study.stdout
+    details = ("solver=gradient", "truthfully", "1 for byzantine=0", "Raise b")
+    assert all(words in notes.read_text() and words not in study.stdout + study.stderr for words in details)
+    notes.unlink()
+    report = dmtl("report", "study")
+    assert all(words in " ".join((report.stdout + report.stderr).split()) for words in details)
