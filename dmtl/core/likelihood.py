@@ -56,7 +56,7 @@ class Likelihood(Task):
         return np.array([self.misfit(model) for model in models])
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
-        """Return the ``expansion`` of classes or counts, with the weights (m,) of the rows in its first factor."""
+        """Return the ``expansion`` with the weights (m,) of the ``_observations`` in place of its first factor."""
         raise NotImplementedError
 
     def _compute_hessian(self, w: Vec) -> Mat:

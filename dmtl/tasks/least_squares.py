@@ -136,6 +136,10 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         hessian = second_moment(scale_rows(train)) * train.x.shape[0]
         return Expansion(train.x.T @ self._slopes(train, w), hessian, np.ones((1, 1)))
 
+    def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
+        train = self.parts.train
+        return train.x.T @ self._slopes(train, w), apply_weights(train, np.ones(len(train.y))), np.ones((1, 1))
+
     def alone(self) -> tuple[Vec, float]:
         """Return the model of l2=auto, and the variance of its prior."""
         l2, w = for_numbers(self.parts.train, self.settings.bias)

@@ -8,7 +8,8 @@ from scipy.special import logsumexp, softmax
 
 from dmtl.algorithms._auto.wide import _common_part, _posterior
 from dmtl.algorithms._auto.wide._common_part import Frame, dual_step, primal_step
-from dmtl.algorithms._auto.wide._posterior import Spectrum, average_posteriors
+from dmtl.algorithms._auto.wide._posterior import average_posteriors
+from dmtl.algorithms._auto.wide._spectrum import Spectrum
 from dmtl.algorithms._auto.wide._votes import ABSTAIN, LEAP, WIDTHS, Hyperparameters, aggregate_votes
 from dmtl.data import Dataset
 from dmtl.tasks import LeastSquares, Logistic, Softmax

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms._auto.wide._posterior import Spectrum
+from dmtl.algorithms._auto.wide._spectrum import Spectrum
 from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
 from dmtl.runtime.runner import Runner
 

@@ -21,7 +21,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl.algorithms._auto.wide._numbers import ROUNDING, exp, log, maximum
-from dmtl.algorithms._auto.wide._posterior import Spectrum
+from dmtl.algorithms._auto.wide._spectrum import Spectrum
 from dmtl.algorithms._auto.wide._votes import Hyperparameters
 from dmtl.core._batched.values import number
 from dmtl.core.types import Block, Mat, Vec

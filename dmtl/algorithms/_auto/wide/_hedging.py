@@ -15,7 +15,7 @@ import numpy as np
 from dmtl._mixed.screen import TINY
 from dmtl.algorithms._auto.alone import LocalFit, fit_alone
 from dmtl.algorithms._auto.wide._numbers import ROUNDING, maximum
-from dmtl.algorithms._auto.wide._posterior import Spectrum
+from dmtl.algorithms._auto.wide._spectrum import Spectrum
 from dmtl.core._batched.values import number
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Vec

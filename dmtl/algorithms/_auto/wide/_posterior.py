@@ -1,7 +1,4 @@
-"""A task's own model, given the common part: its likelihood in an eigenbasis, and an average over priors.
-
-The field names of ``Spectrum`` are stored in checkpoints.
-"""
+"""A task's own model, given the common part: an average over priors."""
 
 from __future__ import annotations
 
@@ -11,12 +8,13 @@ import numpy as np
 
 from dmtl._mixed.screen import TINY
 from dmtl.algorithms._auto.wide._numbers import exp, log
+from dmtl.algorithms._auto.wide._spectrum import Spectrum
 from dmtl.algorithms._auto.wide._votes import Hyperparameters
 from dmtl.core._batched.values import number
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Posterior", "Spectrum", "average_posteriors", "backtrack", "compute_local_log_evidence"]
+__all__ = ["Posterior", "average_posteriors", "backtrack", "compute_local_log_evidence"]
 
 GRID_STEP = 1.5
 """distance between the logarithms of neighbouring variances that a rank tries"""
@@ -26,79 +24,10 @@ MEAN_SCALE_VAR = 0.05
 """prior variance of a task's own factor of the common mean"""
 NOISE_ROWS = 4
 """number of rows that the typical noise variance counts for, so that a task of a single row has a variance too"""
-_MANY_FEATURES = 200
-"""With more features, one large product is so much faster than one for each vector that it is worth a copy."""
 
 _WEIGHT_GRID = GRID_STEP * np.arange(-2.0, 3.0)
 _INTERCEPT_GRID, _DIRECTION_GRID = (GRID_STEP * axis.ravel() for axis in np.mgrid[-1.0:2.0, -1.0:2.0])
 _HYPERPRIOR = np.exp(-(_WEIGHT_GRID[:, None] ** 2 + _INTERCEPT_GRID**2 + _DIRECTION_GRID**2) / (2 * GRID_DEVIATION**2))
-
-
-class Spectrum(NamedTuple):
-    """A task's negative log-likelihood to second order, in a basis where it is diagonal and the prior is N(., I)."""
-
-    at: Vec
-    """(d,) the model around which it is expanded"""
-    misfit: float
-    """its value there"""
-    slope: Vec
-    """(d,) its gradient there, in the eigenbasis"""
-    values: Vec
-    """(d,) the eigenvalues of its Hessian"""
-    scale: Vec
-    """(d,) the prior standard deviation of each parameter"""
-    features: Mat
-    """(q, q) eigenvectors, one per column"""
-    scores: Mat
-    """(c, c) the same; the eigenvectors of the Hessian are the Kronecker product of both matrices"""
-
-    @classmethod
-    def expand(cls, task: Likelihood, w: Vec, hyper: Hyperparameters) -> Spectrum:
-        """Expand the negative log-likelihood of a task around ``w`` (d,)."""
-        gradient, feature_hessian, score_hessian = task.expansion(w)
-        scale = np.full(len(feature_hessian), exp(hyper.log_weight_var / 2), like=w)
-        scale[len(scale) - bool(task.intercepts) :] = exp(hyper.log_intercept_var / 2)
-        features = np.linalg.eigh(feature_hessian * np.outer(scale, scale))
-        scores = np.linalg.eigh(score_hessian)
-        values = np.outer(np.maximum(features.eigenvalues, 0), np.maximum(scores.eigenvalues, 0)).ravel()
-        scale = np.repeat(scale, len(score_hessian))
-        spectrum = cls(w, task.misfit(w), gradient, values, scale, features.eigenvectors, scores.eigenvectors)
-        return spectrum._replace(slope=spectrum.to_eigenbasis(gradient * scale**2))
-
-    def to_eigenbasis(self, models: Mat) -> Mat:
-        """Return the coordinates (..., d) of ``models`` (..., d)."""
-        if self._has_many_vectors(models):
-            return _rotate(models, self.features / self.scale[:: len(self.scores), None], self.scores)
-        return _rotate(models / self.scale, self.features, self.scores)
-
-    def from_eigenbasis(self, coordinates: Mat) -> Mat:
-        """Return the models (..., d) with these ``coordinates`` (..., d)."""
-        if self._has_many_vectors(coordinates):
-            return _rotate(coordinates, self.features.T * self.scale[:: len(self.scores)], self.scores.T.copy())
-        models: Mat = _rotate(coordinates, self.features.T, self.scores.T) * self.scale
-        return models
-
-    def _has_many_vectors(self, vectors: Mat) -> bool:
-        """Return whether it is less work to scale the eigenvectors of the features than these ``vectors``."""
-        return vectors.size > self.features.size
-
-    @property
-    def information(self) -> Vec:
-        """(d,) in [0, 1): the Fisher information on the prior's mean, once the task's own model is integrated out."""
-        information: Vec = self.values / (1 + self.values)
-        return information
-
-
-def _rotate(vectors: Mat, features: Mat, scores: Mat) -> Mat:
-    """Return ``vectors`` (..., q c) times the Kronecker product of two matrices, (q, q) and (c, c)."""
-    q = len(features)
-    c = len(scores)
-    if c == 1:
-        return (vectors.reshape(-1, q) @ features).reshape(vectors.shape)
-    by_score: Mat = vectors.reshape(-1, q, c).mT
-    if q > _MANY_FEATURES:
-        by_score = by_score.reshape(-1, q)
-    return ((by_score @ features).reshape(-1, c, q).mT @ scores).reshape(vectors.shape)
 
 
 class Posterior(NamedTuple):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, NamedTuple, cast
 
@@ -21,11 +21,11 @@ from dmtl.algorithms._auto.wide._hedging import choose_share, count_dof, fit_bas
 from dmtl.algorithms._auto.wide._numbers import exp, log
 from dmtl.algorithms._auto.wide._posterior import (
     Posterior,
-    Spectrum,
     average_posteriors,
     backtrack,
     compute_local_log_evidence,
 )
+from dmtl.algorithms._auto.wide._spectrum import Spectrum, find_reflector
 from dmtl.algorithms._auto.wide._votes import (
     ABSTAIN,
     WIDTHS,
@@ -56,6 +56,8 @@ LOUDEST = 10.0
 """largest factor between the typical noise variance and a rank's own: more would drown its rows, less interpolate"""
 LARGEST_MEAN_SCALE = 1.2
 """Honest ranks rarely agree on a larger factor of the mean, which would magnify what attackers have done to it."""
+_CACHED_NUMBERS = 2**16
+"""Larger arrays of all edges, and their intermediate results, do not fit into the processor's cache."""
 _ROUNDING = 1e-28
 """share of the squared targets that rounding leaves of equal ones"""
 
@@ -204,11 +206,14 @@ class EmpiricalBayes(Algorithm[State]):
             log_dof=0.0,
             log_local_var=log(weight_var),
         )
-        spectrum = Spectrum.expand(task, local_model, hyper)
+        spectrum = Spectrum.expand(task, local_model, hyper, each(find_reflector, task))
         hyper = add_information(hyper, spectrum, hyper.log_weight_var)
         vote = np.array(hyper._replace(log_noise_var=_estimate_log_noise_var(task, local_model, weight_var)))
         baseline, log_gain = each(fit_baseline, task, local_model) if self.hedged else (local_model, 0.0)
         has_other_hessian = self.hedged and not task.has_noise
+        baseline_spectrum = (
+            Spectrum.expand(task, baseline, hyper, spectrum.reflector) if has_other_hessian else spectrum
+        )
         return State(
             x=baseline.astype(x0.dtype),
             round=0,
@@ -224,7 +229,7 @@ class EmpiricalBayes(Algorithm[State]):
             own=vote,
             cooperation=0.0,
             alone_log_gain=log_gain,
-            alone_dof=count_dof(Spectrum.expand(task, baseline, hyper) if has_other_hessian else spectrum),
+            alone_dof=count_dof(baseline_spectrum),
         )
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -237,7 +242,7 @@ class EmpiricalBayes(Algorithm[State]):
     def acceptance(self, state: State, messages: Block) -> Vec:
         """Return the trust (k,) that this rank would have in each of ``messages`` (k, f, d) among honest ones."""
         differences, votes = _unpack(state, messages)
-        squares = compute_squared_distances(_to_frame(state, differences))
+        squares = compute_squared_distances(_map_edges(differences, lambda edges: _to_frame(state, differences[edges])))
         return compute_trust(squares, 0.0, state.frame) * validate_votes(votes)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -295,6 +300,15 @@ def _to_frame(state: State, models: Block) -> Block:
     return coordinates
 
 
+def _map_edges(out: Block, compute: Callable[[slice], Block]) -> Block:
+    """Return the result (k, ...) of ``compute`` for all edges; a large one is written into ``out`` edge by edge."""
+    if out.size <= _CACHED_NUMBERS:
+        return compute(slice(None))
+    for edge in range(len(out)):
+        out[edge : edge + 1] = compute(slice(edge, edge + 1))
+    return out
+
+
 def _compute_log_row_var(task: Likelihood) -> float:
     """Return the log noise variance of a typical row, in that of a row of weight 1."""
     return log(1 / task._mean_weight()) if task.has_noise else 0.0
@@ -343,17 +357,18 @@ def _upper_median(values: Vec) -> float:
 def _adopt_hyperparameters(state: State, hyper: Hyperparameters, task: Likelihood) -> State:
     """Begin a stage: expand the likelihood at the present model, and convert the duals to the new frame."""
     hyper = each(clip_hyperparameters, hyper, Hyperparameters(*state.own), task.dim, task.has_noise)
-    duals = state.spectrum.from_eigenbasis(state.duals * (1 / state.frame.stretch))
-    spectrum = Spectrum.expand(task, state.x.astype(np.float64), hyper)
-    frame = Frame.build(spectrum, hyper, len(duals))
-    state = state._replace(relation=np.array(hyper, like=state.x), spectrum=spectrum, frame=frame)
-    return state._replace(duals=_to_frame(state, duals))
+    spectrum = Spectrum.expand(task, state.x.astype(np.float64), hyper, state.spectrum.reflector)
+    frame = Frame.build(spectrum, hyper, len(state.duals))
+    coordinates = state.duals * (1 / state.frame.stretch)
+    duals = _map_edges(coordinates, lambda edges: spectrum.convert_from(state.spectrum, coordinates[edges]))
+    duals *= frame.stretch
+    return state._replace(relation=np.array(hyper, like=state.x), spectrum=spectrum, frame=frame, duals=duals)
 
 
 def _update_common_part(
     state: State, differences: Block, screen_trust: Vec, arrived: Mask, task: Likelihood, fold: int, is_hedged: bool
 ) -> State:
-    """Take one primal-dual step."""
+    """Take one primal-dual step, which may overwrite the ``differences``."""
     frame = state.frame
     slopes = task.dim - task.intercepts
     # The means without their intercepts are appended, so that one product converts everything.
@@ -361,12 +376,16 @@ def _update_common_part(
     extended[:, -1, slopes:] = 0
     extended = _to_frame(state, extended)
     common_in_frame = extended[:, :-1]
-    differences = _to_frame(state, differences)
-    squares = compute_squared_distances(differences)
+    in_frame = _map_edges(differences, lambda edges: _to_frame(state, differences[edges]))
+    squares = compute_squared_distances(in_frame)
     median = _upper_median if is_hedged else _lower_median
     trust = compute_trust(squares, median(squares[screen_trust > 0]), frame) * screen_trust
     # The dual of a missing message fades: a single lost one must not erase it.
-    duals = dual_step(state.duals, differences, np.where(arrived, trust, 1.0), common_in_frame, frame)
+    dual_trust = np.where(arrived, trust, 1.0)
+    duals = _map_edges(
+        in_frame,
+        lambda edges: dual_step(state.duals[edges], in_frame[edges], dual_trust[edges], common_in_frame, frame),
+    )
     step_in_frame = primal_step(common_in_frame, extended[:, -1], duals, fold, frame)
     step_in_frame *= 1 / frame.stretch
     step = state.spectrum.from_eigenbasis(step_in_frame)
