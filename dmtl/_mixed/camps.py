@@ -18,9 +18,11 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl._mixed import screen
 from dmtl._mixed.evidence import normalise
+from dmtl._mixed.marginal import Batch, compute_hat_blocks, list_batches
 from dmtl._mixed.population import WIDTHS
 from dmtl._mixed.summary import Design, Tasks, remove_levels
 from dmtl._mixed.units import LEAST_PRESENT
@@ -73,6 +75,9 @@ class _Rows(NamedTuple):
     residuals: Vec
     dof: Vec
     """(n,) The rows that remain for the noise; 0 where it is known."""
+    squares: Mat
+    """(n, d) The sum of squares of each column."""
+    batches: list[Batch]
 
     def score(self, squares: Mat, log_determinants: Mat) -> Mat:
         """Return the log evidence (..., n) from the squared whitened residuals; an unknown noise is integrated out."""
@@ -93,6 +98,11 @@ class _Step(NamedTuple):
     log_joint: Mat = np.zeros((0, 0))
     """(s, n) The log evidence of each task under the camp over that under the population, times the camp's share."""
 
+    def has_camps_of(self, other: _Step, starts: NDArray[np.intp] | slice = slice(None)) -> bool:
+        """Return whether some ``starts`` have the members and widths of another step, and so the same successor."""
+        has_members = np.array_equal(self.members[starts], other.members[starts])
+        return has_members and np.array_equal(self.widths[starts], other.widths[starts])
+
 
 def find_camp(fit: Fitted) -> Mask | None:
     """Return the members (n,) of the clearest camp among the tasks of a fit, or None."""
@@ -108,9 +118,12 @@ def find_camp(fit: Fitted) -> Mask | None:
     members = _list_starts(rows, scores, background)
     step = _Step(members, np.full(len(members), 0.25), np.zeros(len(members)))
     for survivors in SURVIVING_STARTS:
-        step = _improve(rows, background, step)
-        best = np.argsort(-step.gains, kind="stable")[:survivors]
-        step = _Step(step.members[best], step.widths[best], step.gains[best])
+        improved = _improve(rows, background, step)
+        best = np.argsort(-improved.gains, kind="stable")[:survivors]
+        has_settled = improved.has_camps_of(step, best[:1])
+        step = _Step(improved.members[best], improved.widths[best], improved.gains[best])
+        if has_settled and survivors == 1:
+            break
     step = max(step, _fit_pair(rows, background, step), key=lambda one: one.gains[0])
     if not step.gains[0] > CLEAR_GAIN + len(background) / 10:
         return None
@@ -127,10 +140,13 @@ def _fit_pair(rows: _Rows, background: Vec, step: _Step) -> _Step:
     """Return the larger camp if the tasks outside one are a second. Two camps widen the population and hide in it."""
     pair = _Step(np.concatenate((step.members, ~step.members)), step.widths.repeat(2), np.zeros(2))
     for _ in range(3):
-        pair = _improve(rows, background, pair)
+        before = pair
+        pair = _improve(rows, background, before)
         pair = pair._replace(members=pair.log_joint > pair.log_joint[::-1])
         if pair.members.sum(axis=1).min() < 2:
             return step
+        if pair.has_camps_of(before):
+            break
     larger = [pair.members.sum(axis=1).argmax()]
     return _Step(pair.members[larger], pair.widths[larger], np.logaddexp(*pair.log_joint).sum(keepdims=True))
 
@@ -180,28 +196,35 @@ def _compare_with_population(fit: Fitted, chosen: Mask) -> tuple[_Rows, Vec, Mat
         noises = np.where(fit.noises[chosen] > 0, fit.noises[chosen], own_variances + 1e-12 * fit.noises.max())
     x = x / np.sqrt(noises)[:, None, None]
     y = y / np.sqrt(noises)[:, None]
-    spectra, vectors = np.linalg.eigh((x * fit.diagonal) @ x.mT)
-    x = vectors.mT @ x
-    y = np.vecdot(vectors.mT, y[:, None, :])
+    batches = list_batches(tasks.ranks, x.shape[1])
+    indices = np.flatnonzero(chosen)
+    spectra = np.zeros_like(y)
+    residuals = np.zeros_like(y)
+    rotated_residuals = np.zeros_like(y)
+    values = np.zeros_like(y)
+    for batch in batches:
+        spectra[batch], vectors = np.linalg.eigh((x[batch] * fit.diagonal) @ x[batch].mT)
+        x[batch] = vectors.mT @ x[batch]
+        y[batch] = np.vecdot(vectors.mT, y[batch][:, None, :])
+        covariances = np.empty_like(vectors)
+        for index, (task, task_x, task_y) in enumerate(zip(indices[batch[0]], x[batch], y[batch], strict=True)):
+            mean, between, uncertainty = fit.leave_out(int(task))
+            covariances[index] = task_x @ (between + uncertainty) @ task_x.T
+            residuals[batch][index] = task_y - task_x @ mean
+        values[batch], vectors = np.linalg.eigh(covariances)
+        rotated_residuals[batch] = np.vecdot(vectors.mT, residuals[batch][:, None, :])
     dof = (tasks.rows - design.has_intercept) * design.has_noise
-    rows = _Rows(x, y, np.maximum(spectra, 0.0), tasks.residuals / noises, dof)
-
-    covariances = np.empty_like(vectors)
-    residuals = np.empty_like(y)
-    for index, task in enumerate(np.flatnonzero(chosen)):
-        mean, between, uncertainty = fit.leave_out(int(task))
-        covariances[index] = x[index] @ (between + uncertainty) @ x[index].T
-        residuals[index] = y[index] - x[index] @ mean
-    values, vectors = np.linalg.eigh(covariances)
+    column_squares = np.einsum("nrd,nrd->nd", x, x)
+    rows = _Rows(x, y, np.maximum(spectra, 0.0), tasks.residuals / noises, dof, column_squares, batches)
     variances = 1 + WIDTHS[:, None, None] * np.maximum(values, 0.0)
-    squares = (np.vecdot(vectors.mT, residuals[:, None, :]) ** 2 / variances).sum(axis=2)
+    squares = (rotated_residuals**2 / variances).sum(axis=2)
     log_evidence = rows.score(squares, np.log(variances).sum(axis=2)).T + np.log(fit.width_shares)
     return rows, normalise(log_evidence)[1], np.vecdot(x.mT, (residuals / (1 + rows.spectra))[:, None, :])
 
 
 def _list_starts(rows: _Rows, scores: Mat, background: Vec) -> Mask:
     """Return groups (s, n) of the tasks that lie at either end of some measure: pull, misfit or size of the columns."""
-    sizes = np.einsum("nrd,nrd->nd", rows.x, rows.x) + screen.TINY
+    sizes = rows.squares + screen.TINY
     pulls = scores / np.sqrt(sizes)
     pulls /= np.linalg.norm(pulls, axis=1, keepdims=True) + screen.TINY
     log_sizes = np.log(np.maximum(sizes, 1e-30 * sizes.max(axis=1, keepdims=True))) * (sizes > screen.TINY)
@@ -222,23 +245,25 @@ def _improve(rows: _Rows, background: Vec, step: _Step, share: float | None = No
     With the hat block H of a task, its whitened residual e has the covariance I + H if it is no member. For a member,
     (I - H)^-1 is the covariance of its residual from the others' mean, and that matrix times e is this residual.
     """
-    count, rank, parameters = rows.x.shape
+    count = len(rows.x)
     variances = 1 + step.widths[:, None, None] * rows.spectra
-    x = rows.x / np.sqrt(variances)[..., None]
-    y = rows.y / np.sqrt(variances)
-    inside = (x * step.members[:, :, None, None]).reshape(len(x), -1, parameters)
-    # Under the prior of the mean, its slopes explain the members' targets, each column an equal part.
-    sizes = step.members @ np.einsum("nrd,nrd->nd", rows.x, rows.x)
-    signal = step.members @ np.vecdot(rows.y, rows.y) + screen.TINY
-    ridges = np.where(sizes > 0, sizes * np.count_nonzero(sizes, axis=1)[:, None] / signal[:, None], 1.0)
-    covariances = np.linalg.inv(inside.mT @ inside + ridges[:, None, :] * np.eye(parameters))
-    means = covariances @ (y.reshape(len(y), 1, -1) @ inside).mT
-    residuals = y - (x @ means[:, None])[..., 0]
+    means, covariances = _fit_means(rows, step.members, variances)
     signs = np.where(step.members, -1.0, 1.0)
-    blocks = (1 + 1e-9) * np.eye(rank) + signs[..., None, None] * (x @ covariances[:, None] @ x.mT)
-    inverses = np.linalg.inv(blocks)
-    solved = np.vecdot(inverses, residuals[:, :, None, :])
-    log_determinants = signs * np.linalg.slogdet(blocks)[1] + np.log(variances).sum(axis=2)
+    roots = np.sqrt(variances)
+    residuals = (rows.y - (rows.x @ means[..., 0].T).transpose(2, 0, 1)) / roots
+    solved = np.zeros_like(variances)
+    spreads = np.ones_like(variances)
+    log_determinants = np.log(variances).sum(axis=2)
+    for start, covariance in enumerate(covariances):
+        hat_blocks = compute_hat_blocks(rows.x, covariance, rows.batches)
+        for (tasks, kept_rows), blocks in zip(rows.batches, hat_blocks, strict=True):
+            index = (start, tasks, kept_rows)
+            blocks *= (signs[start, tasks, None] / roots[index])[:, :, None]
+            blocks *= 1 / roots[index][:, None, :]
+            diagonal = np.arange(blocks.shape[1])
+            blocks[:, diagonal, diagonal] += 1 + 1e-9
+            solved[index], spreads[index], volumes = _solve_blocks(blocks, residuals[index], step.members[start, tasks])
+            log_determinants[start, tasks] += signs[start, tasks] * volumes
     log_ratios = rows.score(np.abs(np.vecdot(residuals, solved)), log_determinants) - background
     shares = np.clip(step.members.mean(axis=1, keepdims=True) if share is None else share, 1 / count, 1 - 1 / count)
     log_odds = log_ratios + np.log(shares / (1 - shares))
@@ -246,9 +271,51 @@ def _improve(rows: _Rows, background: Vec, step: _Step, share: float | None = No
     members = log_odds > 0
 
     held_out = np.where(step.members[..., None], solved, residuals) ** 2 * variances
-    spreads = np.diagonal(np.where(step.members[..., None, None], inverses, blocks), axis1=2, axis2=3) * variances
+    spreads *= variances
     tried = np.maximum(spreads + (CAMP_WIDTHS[:, None] - step.widths)[..., None, None] * rows.spectra, 1.0)
     log_evidence = rows.score((held_out / tried).sum(axis=3), np.log(tried).sum(axis=3))
     widths = CAMP_WIDTHS[(log_evidence * members).sum(axis=2).argmax(axis=0)]
     is_large = members.sum(axis=1) >= SMALLEST_CAMP
     return _Step(members, widths, np.where(is_large & np.isfinite(gains), gains, -np.inf), log_ratios + np.log(shares))
+
+
+def _fit_means(rows: _Rows, members: Mask, variances: Block) -> tuple[Block, Block]:
+    """Return the mean (s, d, 1) of each camp and its covariance (s, d, d), for rows with ``variances`` (s, n, r)."""
+    parameters = rows.x.shape[2]
+    precisions = np.zeros((len(members), parameters, parameters))
+    linear = np.zeros((len(members), 1, parameters))
+    for tasks, kept_rows in rows.batches:
+        starts = np.flatnonzero(members[:, tasks].any(axis=1))
+        if not len(starts):
+            continue
+        factors = members[starts, tasks, None] / np.sqrt(variances[starts, tasks, kept_rows])
+        x = (rows.x[tasks, kept_rows] * factors[..., None]).reshape(len(starts), -1, parameters)
+        precisions[starts] += x.mT @ x
+        linear[starts] += (rows.y[tasks, kept_rows] * factors).reshape(len(starts), 1, -1) @ x
+    # Under the prior of the mean, its slopes explain the members' targets, each column an equal part.
+    sizes = members @ rows.squares
+    signal = members @ np.vecdot(rows.y, rows.y) + screen.TINY
+    ridges = np.where(sizes > 0, sizes * np.count_nonzero(sizes, axis=1)[:, None] / signal[:, None], 1.0)
+    covariances = np.linalg.inv(precisions + ridges[:, None, :] * np.eye(parameters))
+    return covariances @ linear.mT, covariances
+
+
+def _solve_blocks(blocks: Block, residuals: Mat, is_member: Mask) -> tuple[Mat, Mat, Vec]:
+    """Return the solutions for ``residuals`` (k, r), a diagonal, and the log determinants of ``blocks`` (k, r, r).
+
+    The diagonal is that of the inverse for a member, and otherwise that of the block itself.
+    """
+    diagonals = np.diagonal(blocks, axis1=1, axis2=2).copy()
+    if len(blocks) == 1:
+        from scipy.linalg.lapack import dpotrf, dpotrs, dtrtri
+
+        factor, failure = dpotrf(blocks[0].T, lower=True)
+        if not failure:  # Rounding can make the block of a member indefinite.
+            if is_member[0]:
+                inverse_factor = dtrtri(factor, lower=True)[0]
+                diagonals[0] = np.einsum("rs,rs->s", inverse_factor, inverse_factor)
+            log_determinants = 2 * np.log(np.diagonal(factor)).sum(keepdims=True)
+            return dpotrs(factor, residuals.T, lower=True)[0].T, diagonals, log_determinants
+    inverses = np.linalg.inv(blocks)
+    diagonals[is_member] = np.diagonal(inverses, axis1=1, axis2=2)[is_member]
+    return np.vecdot(inverses, residuals[:, None, :]), diagonals, np.linalg.slogdet(blocks).logabsdet

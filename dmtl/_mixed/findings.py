@@ -17,6 +17,7 @@ from dmtl._mixed import screen
 from dmtl._mixed.effects import Effects, Regression
 from dmtl._mixed.fit import WIDTHS, Fit
 from dmtl._mixed.flags import SIGNIFICANCE, flag_tasks
+from dmtl._mixed.marginal import decompose
 from dmtl._mixed.population import estimate_population
 from dmtl.core.arrays import Mask, Mat
 
@@ -90,7 +91,7 @@ class Findings:
         x = fit.tasks.x
         mean = regression.basis @ regression.coefficients
         between = estimate.covariance()
-        values, vectors = np.linalg.eigh(x @ between @ x.mT)
+        values, vectors = decompose(fit.tasks.ranks, x.shape[1], lambda batch: x[batch] @ between @ x[batch].mT)
         rotated = vectors.mT @ x
         residuals = np.vecdot(vectors.mT, fit.tasks.y[:, None, :]) - rotated @ mean
         noises = fit.spread_over_all(estimate.noises, estimate.noise)

@@ -20,11 +20,12 @@ from dmtl._mixed.classical import estimate_classical
 from dmtl._mixed.common_slopes import NO_COMMON_SLOPES, fit_common_slopes, measure_flattening, measure_stakes
 from dmtl._mixed.dispersion import estimate_dispersion
 from dmtl._mixed.groups import Strata, measure_strata
+from dmtl._mixed.marginal import LARGE, Batch, decompose
 from dmtl._mixed.population import MANY_PARAMETERS, MOST_ITERATIONS, WIDTHS, Scales, estimate_population
 from dmtl._mixed.summary import LARGEST_NUMBER, ROUNDING, Design, PseudoRows, Tasks, stack_tasks
 from dmtl._mixed.units import Units, find_other_units
 from dmtl._mixed.unseen import attest_slopes, measure_reaches
-from dmtl.core.arrays import Mask, Mat, Vec
+from dmtl.core.arrays import Block, Mask, Mat, Vec
 
 __all__ = ["WIDTHS", "Fit", "Prior"]
 
@@ -93,8 +94,11 @@ class Fit:
     coordinates of the ranks' models, to whose intercept ``origin`` (d,) is added.
     """
 
-    def __init__(self, summaries: Sequence[PseudoRows], design: Design) -> None:
+    def __init__(self, summaries: Sequence[PseudoRows], design: Design, known: Fit | None = None) -> None:
+        """A ``known`` fit is reused if a group of the tasks has exactly its summaries."""
         self.design = design
+        self._known = known
+        self._means_without: dict[int, tuple[Vec, Mat]] = {}
         given = stack_tasks(summaries)
         self._summaries = summaries
         self.given_columns = screen.describe_columns(given, design, unit=0.0)
@@ -136,6 +140,13 @@ class Fit:
 
     def describe_others(self, task: int | None) -> Prior:
         """Return that prior without rivals."""
+        return self._outside_prior if task is None else self._describe_without(task)
+
+    @cached_property
+    def _outside_prior(self) -> Prior:
+        return self._describe_without(None)
+
+    def _describe_without(self, task: int | None) -> Prior:
         estimate = self.estimate
         others = self if task is None else self._refit_without(task)
         mean, between, uncertainty = others.leave_out(task if others is self else None)
@@ -206,12 +217,22 @@ class Fit:
         if task is None or not self.used[task]:
             return mean.value, estimate.covariance(), mean.covariance
         index = self._places[task]
-        x = estimate.rows.x[index] * np.sqrt(estimate.weights[index])
+        value, covariance = self._means_without.get(index) or self._estimate_mean_without(index)
+        # Camps and priors both ask for it. It is kept where it takes long, and little more memory than the rows.
+        if estimate.rows.x.shape[1] >= max(LARGE, self.design.parameters / 2):
+            self._means_without[index] = value, covariance
+        return value, estimate.covariance(index), covariance
+
+    def _estimate_mean_without(self, index: int) -> tuple[Vec, Mat]:
+        estimate = self.estimate
+        mean = estimate.mean
+        x = estimate.rows.x[index]
+        x = x[: self.screened.ranks[index] if len(x) >= LARGE else None] * np.sqrt(estimate.weights[index])
         projected = x @ mean.covariance
         remaining = (1 + 1e-12) * np.eye(len(x)) - projected @ x.T
         covariance = mean.covariance + projected.T @ np.linalg.solve(remaining, projected)
         value = mean.value - estimate.weights[index] * covariance @ mean.scores[index]
-        return value, estimate.covariance(index), covariance
+        return value, covariance
 
     @cached_property
     def _places(self) -> list[int]:
@@ -245,15 +266,24 @@ class Fit:
                 groups.append(group)
         return tuple(groups)
 
+    def _fit_part(self, members: NDArray[np.int64]) -> Fit:
+        summaries = [self._summaries[task] for task in members]
+        if self._known and list(map(id, summaries)) == list(map(id, self._known._summaries)):
+            return self._known
+        return Fit(summaries, self.design)
+
+    @cached_property
+    def _clearest_camp(self) -> Mask | None:
+        noises = self.spread_over_all(self.estimate.noises, 0.0)
+        population = noises, self.estimate.diagonal, self.width_shares, self.leave_out
+        return find_camp(Fitted(self.tasks, self.given_columns.variances, self.design, *population))
+
     def _divide(self, group: _Group, new_camp: int) -> list[_Group]:
         fit = group.fit
-        noises = fit.spread_over_all(fit.estimate.noises, 0.0)
-        population = noises, fit.estimate.diagonal, fit.width_shares, fit.leave_out
-        fitted = Fitted(fit.tasks, fit.given_columns.variances, fit.design, *population)
         with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Hostile numbers can break the arithmetic.
-            if (is_member := find_camp(fitted)) is not None:
+            if (is_member := fit._clearest_camp) is not None:
                 parts = sorted((group.members[is_member], group.members[~is_member]), key=len, reverse=True)
-                fits = [Fit([self._summaries[task] for task in part], self.design) for part in parts if len(part) > 1]
+                fits = [self._fit_part(part) for part in parts if len(part) > 1]
                 models = np.array([np.linalg.solve(fit.to_model, one.describe_others(None).mean) for one in fits])
                 noises = np.array([one.estimate.noise for one in fits])
                 are_outliers = len(parts[1]) < np.clip(len(is_member) / 10, 2, SMALLEST_CAMP)
@@ -304,8 +334,12 @@ class Fit:
         if self.design.is_classical:
             return np.where(WIDTHS == 1, 1.0, 0.0)
         estimate = self.estimate
-        loadings = estimate.compute_loadings()
-        values, vectors = np.linalg.eigh(loadings @ loadings.mT)
+
+        def compute_covariances(batch: Batch) -> Block:
+            loadings = estimate.compute_loadings(batch)
+            return loadings @ loadings.mT
+
+        values, vectors = decompose(self.screened.ranks, self.screened.x.shape[1], compute_covariances)
         squares = np.square(estimate.mean.residuals[:, None, :] @ vectors)
         variances = np.maximum(1 + (WIDTHS[:, None] - 1) * values[:, None, :], 1e-12)
         log_evidence = -(np.log(variances) + squares / variances).sum(axis=2) / 2

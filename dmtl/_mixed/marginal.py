@@ -2,23 +2,45 @@
 
 With pseudo-rows R and z, a noise s^2 and a covariance S between tasks, z ~ N(R mean, s^2 I + R S R'). Multiplied by the
 inverse Cholesky factor of that covariance, the rows of all tasks are one ordinary regression.
+
+The rows of all tasks are padded to one length. Where that is large, each task is a batch of its own without its
+padding, and scipy's triangular routines serve it. They have threads of their own, which would compete with numpy's if
+the two took turns for each task. So a loop over tasks uses only one of the libraries.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl._mixed.summary import ROUNDING, Tasks
 from dmtl.core.arrays import Block, Mat, Vec
 
-__all__ = ["Mean", "Whitened", "estimate_mean", "find_determined", "invert", "whiten"]
+__all__ = [
+    "LARGE",
+    "Batch",
+    "Mean",
+    "Whitened",
+    "compute_hat_blocks",
+    "decompose",
+    "estimate_mean",
+    "find_determined",
+    "invert",
+    "list_batches",
+    "whiten",
+    "whiten_in_batches",
+]
 
 LARGE = 48
-"""Rows from which on a call for each triangular matrix beats one general inversion of all."""
+"""Rows from which on a call for each task, without its padding, beats one call for all."""
 MANY_TASKS = 100
 """Tasks from which on a loop over the rows of all beats a general inversion."""
+
+Batch = tuple[slice, slice]
+"""An index of some tasks, and of those of their rows that are not all padding."""
 
 
 class Whitened(NamedTuple):
@@ -43,22 +65,87 @@ class Mean(NamedTuple):
     """(n, d) Each task's pull: the gradient of its marginal log-likelihood."""
 
 
+def list_batches(ranks: NDArray[np.int64], length: int) -> list[Batch]:
+    """Return the batches of tasks that have ``ranks`` (n,) rows, padded to this ``length``: one, or one for each."""
+    if length < LARGE:
+        return [(slice(None), slice(None))]
+    return [(slice(task, task + 1), slice(rank)) for task, rank in enumerate(ranks.tolist())]
+
+
 def whiten(tasks: Tasks, noises: Vec, row_covariances: Block) -> Whitened:
     """Return the whitened rows, given the ``noises`` (n,) and the ``row_covariances`` R S R' (n, r, r)."""
-    # The floor keeps the matrices positive definite for data without noise.
-    floors = 1e-12 * np.trace(row_covariances, axis1=1, axis2=2)
-    identity = np.eye(tasks.x.shape[1])
-    factors = np.linalg.cholesky(row_covariances + np.maximum(noises, floors)[:, None, None] * identity)
-    if len(factors) >= MANY_TASKS and len(identity) < LARGE:
+    return whiten_in_batches(tasks, noises, lambda batch: row_covariances[batch][:, :, batch[1]].copy())
+
+
+def whiten_in_batches(tasks: Tasks, noises: Vec, compute_covariances: Callable[[Batch], Block]) -> Whitened:
+    """Return the whitened rows, given the ``noises`` (n,) and a function from a batch to a new array of its R S R'."""
+    length = tasks.x.shape[1]
+    covariances = [compute_covariances(batch) for batch in list_batches(tasks.ranks, length)]
+    if length >= LARGE:
+        return _whiten_each(tasks, noises, covariances)
+    factors = np.linalg.cholesky(_add_noise(covariances[0], noises))
+    if len(factors) >= MANY_TASKS:
         solved = _substitute_forwards(factors, np.concatenate((tasks.x, tasks.y[:, :, None]), axis=2))
         return Whitened(np.ascontiguousarray(solved[:, :, :-1]), solved[:, :, -1].copy())
-    if len(identity) < LARGE:
-        inverses = np.linalg.inv(factors)
-    else:
-        from scipy.linalg.lapack import dtrtri
-
-        inverses = np.array([dtrtri(factor.T)[0].T for factor in factors])
+    inverses = np.linalg.inv(factors)
     return Whitened(inverses @ tasks.x, np.vecdot(inverses, tasks.y[:, None, :]))
+
+
+def _add_noise(row_covariances: Block, noises: Vec) -> Block:
+    """Return the ``row_covariances`` (n, r, r), to whose diagonals the ``noises`` (n,) are added in place."""
+    # The floor keeps the matrices positive definite for data without noise.
+    floors = 1e-12 * np.trace(row_covariances, axis1=1, axis2=2)
+    diagonal = np.arange(row_covariances.shape[1])
+    row_covariances[:, diagonal, diagonal] += np.maximum(noises, floors)[:, None]
+    return row_covariances
+
+
+def _whiten_each(tasks: Tasks, noises: Vec, row_covariances: list[Block]) -> Whitened:
+    """Return the whitened rows, given the covariance (1, r, r) of each task's rows without their padding."""
+    from scipy.linalg.blas import dtrsm, dtrsv
+    from scipy.linalg.lapack import dpotrf
+
+    rows = Whitened(tasks.x.copy(), tasks.y.copy())
+    for x, y, noise, covariance in zip(*rows, noises[:, None], row_covariances, strict=True):
+        factor, failure = dpotrf(_add_noise(covariance, noise)[0].T, lower=True, clean=False, overwrite_a=True)
+        if failure:
+            raise np.linalg.LinAlgError("Matrix is not positive definite")
+        rank = len(factor)
+        x[:rank] = dtrsm(1.0, factor, x[:rank].T, side=1, lower=True, trans_a=True, overwrite_b=True).T
+        y[:rank] = dtrsv(factor, y[:rank], lower=True)
+    return rows
+
+
+def compute_hat_blocks(x: Block, covariance: Mat, batches: list[Batch]) -> list[Block]:
+    """Return the blocks x C x' (k, r, r) of each batch of the rows ``x`` (n, r, d), for a ``covariance`` C (d, d)."""
+    if x.shape[1] >= LARGE:
+        from scipy.linalg.blas import dsyrk, dtrmm
+        from scipy.linalg.lapack import dpotrf
+
+        root, failure = dpotrf(covariance)
+        if not failure:  # Triangular and symmetric products need half the operations.
+            halves = (dsyrk(1.0, dtrmm(1.0, root, x[batch][0].T), trans=True) for batch in batches)
+            return [_complete_triangle(half)[None] for half in halves]
+    return [x[batch] @ covariance @ x[batch].mT for batch in batches]
+
+
+def _complete_triangle(triangle: Mat) -> Mat:
+    """Return the symmetric matrix that has this ``triangle``, whose other half is zero."""
+    symmetric = np.add(triangle.T, triangle, order="C")
+    np.fill_diagonal(symmetric, np.diagonal(triangle))
+    return symmetric
+
+
+def decompose(ranks: NDArray[np.int64], length: int, compute_matrices: Callable[[Batch], Block]) -> tuple[Mat, Block]:
+    """Return the eigenvalues (n, r) and eigenvectors (n, r, r) of a symmetric matrix of the rows of each task.
+
+    They are in no order. Those of the padding may be zeros.
+    """
+    values = np.zeros((len(ranks), length))
+    vectors = np.zeros((len(ranks), length, length))
+    for tasks, rows in list_batches(ranks, length):
+        values[tasks, rows], vectors[tasks, rows, rows] = np.linalg.eigh(compute_matrices((tasks, rows)))
+    return values, vectors
 
 
 def _substitute_forwards(factors: Block, right_sides: Block) -> Block:
@@ -69,14 +156,21 @@ def _substitute_forwards(factors: Block, right_sides: Block) -> Block:
     return right_sides
 
 
-def estimate_mean(rows: Whitened, weights: Vec, prior_variances: Vec) -> Mean:
-    """Return the posterior of the mean under independent priors around zero; task k counts ``weights[k]`` times."""
-    roots = np.sqrt(weights)
-    x = (rows.x * roots[:, None, None]).reshape(-1, rows.x.shape[2])
+def estimate_mean(rows: Whitened, weights: Vec, prior_variances: Vec, ranks: NDArray[np.int64] | None = None) -> Mean:
+    """Return the posterior of the mean under independent priors around zero; task k counts ``weights[k]`` times.
+
+    The ``ranks`` of the tasks only save the work on their padding.
+    """
+    roots = np.broadcast_to(np.sqrt(weights)[:, None], rows.y.shape)
+    length = rows.y.shape[1]
+    is_row = np.ones(rows.y.shape, np.bool_) if ranks is None or length < LARGE else np.arange(length) < ranks[:, None]
+    x = rows.x[is_row]
+    x *= roots[is_row][:, None]
+    y = (rows.y * roots)[is_row]
     covariance = invert(x.T @ x + np.diag(1 / prior_variances))
-    value = covariance @ ((rows.y * roots[:, None]).ravel() @ x)
+    value = covariance @ (y @ x)
     # One step of iterative refinement: with collinear columns, the product above loses about ten digits.
-    misfit = (rows.y * roots[:, None]).ravel() - x @ value
+    misfit = y - x @ value
     value += covariance @ (misfit @ x - value / prior_variances)
     residuals = rows.y - rows.x @ value
     return Mean(value, covariance, residuals, (residuals[:, None, :] @ rows.x)[:, 0])

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from dmtl._mixed._span import RowSpan
 from dmtl._mixed.alone import Alone
 from dmtl._mixed.counts import compute_loss_offsets
 from dmtl._mixed.fit import Prior
@@ -57,6 +58,13 @@ class _Mode(NamedTuple):
     log_evidence: float
     model: Vec
     prior_covariance: Mat
+    dual: Vec
+    """The model is the prior's mean plus its covariance times this vector."""
+
+    def embed(self, span: RowSpan, mean: Vec, covariance: Mat) -> _Mode:
+        """Return the mode under a prior of all parameters, whose projection on a ``span`` has this mode."""
+        dual = span.embed(self.dual)
+        return _Mode(self.log_evidence, mean + covariance @ dual, covariance, dual)
 
     def as_candidate(self) -> Candidate:
         return Candidate(np.array([self.log_evidence]), self.model[None], self.prior_covariance[None], np.ones(1))
@@ -65,7 +73,14 @@ class _Mode(NamedTuple):
 def learn_alone_by_laplace(rows: Observations, alone: Alone, design: Design) -> Candidate:
     """Return the candidate of a task that learns alone."""
     mean, root = alone.describe_prior(design)
-    mode = _allow_for_noise(lambda own: _find_mode(own, mean, root @ root.T, alone.model), rows, design)
+    covariance = root @ root.T
+
+    def find(own: Observations) -> _Mode:
+        span = RowSpan(own, len(mean))
+        mode = _find_mode(span.rows, span.project(mean), span.project_covariance(covariance), span.project(alone.model))
+        return mode.embed(span, mean, covariance)
+
+    mode = _allow_for_noise(find, rows, design)
     return mode._replace(log_evidence=mode.log_evidence + float(alone.log_gain)).as_candidate()
 
 
@@ -93,7 +108,7 @@ def _allow_for_noise(find: Callable[[Observations], _Mode], rows: Observations, 
     total = float(np.logaddexp(*log_evidence))
     share = np.exp(log_evidence[1] - total)
     likelier = noisy if share > 0.5 else usual
-    return _Mode(total, (1 - share) * usual.model + share * noisy.model, likelier.prior_covariance)
+    return _Mode(total, (1 - share) * usual.model + share * noisy.model, likelier.prior_covariance, likelier.dual)
 
 
 def moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
@@ -116,18 +131,21 @@ def _choose_width(rows: Observations, prior: Prior, design: Design) -> _Mode:
 
     The level of counts has a width of its own, since they often differ in that alone.
     """
-    covariance = prior.between + prior.uncertainty
-    mode = _find_mode(rows, prior.mean, covariance)
+    span = RowSpan(rows, len(prior.mean))
+    mean = span.project(prior.mean)
+    whole_covariance = prior.between + prior.uncertainty
+    covariance = span.project_covariance(whole_covariance)
+    mode = _find_mode(span.rows, mean, covariance)
     if design.is_classical:
-        return mode
-    quadratic = expand(rows, mode.model)
+        return mode.embed(span, prior.mean, whole_covariance)
+    quadratic = expand(span.rows, mode.model)
     of_level = np.zeros_like(covariance)
     if rows.family == "poisson" and design.has_intercept:
         of_level[-1, -1] = 1 / invert(covariance)[-1, -1]
     spectrum, basis = np.linalg.eigh(covariance - of_level)
     root = basis * np.sqrt(np.maximum(spectrum, 0.0))
     values, vectors = np.linalg.eigh(root.T @ quadratic.curvature @ root)
-    gradient = quadratic.linear - quadratic.curvature @ prior.mean
+    gradient = quadratic.linear - quadratic.curvature @ mean
     gradients, couplings = np.array([gradient, quadratic.curvature[-1]]) @ root @ vectors
     stretches = 1 + WIDTHS[:, None] * np.maximum(values, 0.0)
     gains = WIDTHS[:, None] / stretches
@@ -143,10 +161,11 @@ def _choose_width(rows: Observations, prior: Prior, design: Design) -> _Mode:
     log_width = float(posterior.sum(axis=0) @ np.log(WIDTHS))
     log_level_width = float(posterior.sum(axis=1) @ np.log(WIDTHS)) * of_level.any()
     if max(abs(log_width), abs(log_level_width)) < SAME_WIDTH:
-        return mode._replace(log_evidence=total)
+        return mode._replace(log_evidence=total).embed(span, prior.mean, whole_covariance)
     # The expansion does not hold far from the mode, so the evidence is that of the new one.
     covariance = np.exp(log_width) * (covariance - of_level) + np.exp(log_level_width) * of_level
-    widened = _find_mode(rows, prior.mean, covariance)
+    whole_covariance = covariance if span.rows is rows else np.exp(log_width) * whole_covariance
+    widened = _find_mode(span.rows, mean, covariance).embed(span, prior.mean, whole_covariance)
     share = np.interp([log_width, log_level_width], np.log(WIDTHS), prior.width_shares).min()
     return widened._replace(log_evidence=max(min(total, widened.log_evidence), widened.log_evidence + np.log(share)))
 
@@ -179,4 +198,4 @@ def _find_mode(rows: Observations, mean: Vec, covariance: Mat, start: Vec | None
         if gain < LEAST_GAIN and start is None:
             break
         start = None
-    return _Mode(-value - float(np.linalg.slogdet(system)[1]) / 2, mean + covariance @ dual, covariance)
+    return _Mode(-value - float(np.linalg.slogdet(system)[1]) / 2, mean + covariance @ dual, covariance, dual)

@@ -18,7 +18,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._mixed import screen
-from dmtl._mixed.marginal import Mean, Whitened, estimate_mean, whiten
+from dmtl._mixed.marginal import (
+    Batch,
+    Mean,
+    Whitened,
+    compute_hat_blocks,
+    estimate_mean,
+    list_batches,
+    whiten_in_batches,
+)
 from dmtl._mixed.summary import Design, Tasks
 from dmtl._mixed.variances import Variances
 from dmtl.core.arrays import Block, Mask, Mat, Vec
@@ -103,15 +111,41 @@ class Estimate(NamedTuple):
         covariance: Mat = np.diag(self.diagonal) + axes @ axes.T
         return covariance
 
-    def compute_loadings(self) -> Block:
-        """Return each task's whitened rows times a root (d, d + m) of the covariance that was found without it."""
-        x = self.rows.x
-        axes = self.axes[np.arange(len(x)) % self._folds]
-        return np.concatenate((x * np.sqrt(self.diagonal), x @ axes), axis=2)
+    def compute_loadings(self, batch: Batch) -> Block:
+        """Return a batch's whitened rows times a root (d, d + m) of the covariance that was found without each task."""
+        x = self.rows.x[batch]
+        return np.concatenate((x * np.sqrt(self.diagonal), x @ self.get_axes(batch[0])), axis=2)
+
+    def get_axes(self, tasks: slice) -> Block:
+        """Return the axes (k, d, m) that were found without each of some ``tasks``."""
+        axes: Block = self.axes[np.arange(*tasks.indices(len(self.weights))) % self._folds]
+        return axes
 
     @property
     def _folds(self) -> int:
         return max(len(self.axes) - 1, 1)
+
+
+class _Moments(NamedTuple):
+    """What an iteration needs of each task's whitened rows and of its block H of the mean's hat matrix.
+
+    The columns z are those of the d parameters, followed by those of the m axes; w is the task's weight.
+    """
+
+    deviations: Mat
+    """(n, d + m) The task's deviation along each column, in prior standard deviations."""
+    dof: Mat
+    """(n, d + m) The expectation of its square."""
+    leverages: Vec
+    """(n,) tr(H)"""
+    squares: Mat
+    """(n, d + m) z'z"""
+    score_variances: Mat
+    """(n, d + m) z'(I - wH)z"""
+    influence_means: Vec = np.zeros(0)
+    """(n,) tr(A), for A = (I - wH)H."""
+    influence_squares: Vec = np.zeros(0)
+    """(n,) tr(A^2)"""
 
 
 def estimate_population(tasks: Tasks, design: Design, scales: Scales) -> tuple[Estimate, Estimate]:
@@ -152,13 +186,19 @@ class _Fit:
 
     def iterate(self, screening: bool) -> Estimate:
         """Update all variances, and with ``screening`` the weights, until they have converged."""
+        batches = list_batches(self.tasks.ranks, self.tasks.x.shape[1])
         for _ in range(MOST_ITERATIONS if self.design.parameters <= MANY_PARAMETERS else FEW_ITERATIONS):
             estimate = self._estimate()
-            projected = estimate.rows.x @ estimate.mean.covariance
-            hat_blocks = projected @ estimate.rows.x.mT
-            change = self._update_variances(estimate, hat_blocks)
+            log_excess = self._log_noise_excess
+            hat_blocks = compute_hat_blocks(estimate.rows.x, estimate.mean.covariance, batches)
+            of_batches = [
+                self._measure_moments(estimate, batch, blocks, log_excess, screening)
+                for batch, blocks in zip(batches, hat_blocks, strict=True)
+            ]
+            moments = _Moments(*map(np.concatenate, zip(*of_batches, strict=True)))
+            change = self._update_variances(estimate, moments)
             if screening:
-                change = max(change, self._update_weights(estimate, hat_blocks))
+                change = max(change, self._update_weights(estimate, moments))
             if change < CONVERGED:
                 break
         return self._estimate()
@@ -200,12 +240,19 @@ class _Fit:
     def _estimate(self) -> Estimate:
         diagonal = self.deviations.values * self.scales.varying
         axis_roots = np.sqrt(self.axis_variances.values) if self.axis_variances else np.zeros(0)
-        loadings = np.concatenate((self.tasks.x * np.sqrt(diagonal), self.row_directions * axis_roots), axis=2)
-        loadings *= np.exp(self.coupling * self._log_noise_excess / 2)[:, None, None]
-        rows = whiten(self.tasks, self.noises, loadings @ loadings.mT)
+        roots = np.sqrt(diagonal)
+        log_excess = self._log_noise_excess
+
+        def compute_covariances(batch: Batch) -> Block:
+            loadings = np.concatenate((self.tasks.x[batch] * roots, self.row_directions[batch] * axis_roots), axis=2)
+            if self.coupling:
+                loadings *= np.exp(self.coupling * log_excess[batch[0]] / 2)[:, None, None]
+            return loadings @ loadings.mT
+
+        rows = whiten_in_batches(self.tasks, self.noises, compute_covariances)
         mean_variances = np.where(self.design.is_slope, self.means.values, FLAT * self.scales.target_variance)
         return Estimate(
-            mean=estimate_mean(rows, self.weights, mean_variances),
+            mean=estimate_mean(rows, self.weights, mean_variances, self.tasks.ranks),
             mean_variances=mean_variances,
             rows=rows,
             weights=self.weights,
@@ -219,18 +266,39 @@ class _Fit:
             coupling=self.coupling,
         )
 
-    def _update_variances(self, estimate: Estimate, hat_blocks: Block) -> float:
-        """Take a step on all variances; ``hat_blocks`` (n, r, r) are the tasks' blocks H_k of the mean's hat matrix.
+    def _measure_moments(
+        self, estimate: Estimate, batch: Batch, hat_blocks: Block, log_excess: Vec, screening: bool
+    ) -> _Moments:
+        """Return the moments of a batch; without ``screening``, those that only the screen needs are empty."""
+        x = estimate.rows.x[batch]
+        weights = self.weights[batch[0], None, None]
+        leverages = np.trace(hat_blocks, axis1=1, axis2=2)
+        axes = estimate.get_axes(batch[0])
+        columns = np.concatenate((x, x @ axes), axis=2) if axes.size else x
+        squares = np.einsum("nrd,nrd->nd", columns, columns)
+        score_variances = squares - weights[:, 0] * np.einsum("nrd,nrd->nd", columns, hat_blocks @ columns)
+        variances = np.append(estimate.diagonal, np.ones(axes.shape[2]))
+        variances = variances * np.exp(self.coupling * log_excess[batch[0], None])
+        deviations = (estimate.mean.residuals[batch][:, None, :] @ columns)[:, 0] * np.sqrt(variances)
+        moments = _Moments(deviations, score_variances * variances, leverages, squares, score_variances)
+        if not screening:
+            return moments
+        spreads = hat_blocks - weights * (hat_blocks @ hat_blocks.mT)
+        return moments._replace(
+            influence_means=np.trace(spreads, axis1=1, axis2=2),
+            influence_squares=np.einsum("nrs,nrs->n", spreads, spreads),
+        )
+
+    def _update_variances(self, estimate: Estimate, moments: _Moments) -> float:
+        """Take a step on all variances.
 
         With the whitened residuals e_k and a column z of the loadings, the deviation of task k along z is z'e_k, and
         its square has the expectation z'(I - w_k H_k) z. A variance is multiplied by the ratio of their weighted sums.
         """
         mean = estimate.mean
         weights = self.weights
-        loadings = estimate.compute_loadings()
-        loadings *= np.exp(self.coupling * self._log_noise_excess / 2)[:, None, None]
-        deviations = (mean.residuals[:, None, :] @ loadings)[:, 0]
-        dof = np.einsum("nrd,nrd->nd", loadings, loadings - weights[:, None, None] * (hat_blocks @ loadings))
+        deviations = moments.deviations
+        dof = moments.dof
         observed = weights @ deviations**2
         expected = weights @ dof
         parameters = self.design.parameters
@@ -250,7 +318,7 @@ class _Fit:
         # What the whitened residuals have beyond the deviations is noise.
         unexplained = np.maximum(np.vecdot(mean.residuals, mean.residuals) - squared_deviations, 0.0)
         squares = self.noises * unexplained + self.tasks.residuals
-        fitted_dof = dof.sum(axis=1) + weights * np.trace(hat_blocks, axis1=1, axis2=2)
+        fitted_dof = dof.sum(axis=1) + weights * moments.leverages
         return max(change, self._update_noises(squares, self.tasks.rows - fitted_dof))
 
     def _update_coupling(self, observed: Vec, expected: Vec) -> None:
@@ -293,7 +361,7 @@ class _Fit:
         self.residual_dof = dof
         return float(abs(np.log(ratio)) * np.sqrt(counts.sum()))
 
-    def _update_weights(self, estimate: Estimate, hat_blocks: Block) -> float:
+    def _update_weights(self, estimate: Estimate, moments: _Moments) -> float:
         """Set each weight to the product of the screens of leverage, distance and collusion; return the largest change.
 
         The influence of task k is C^(1/2) s_k, its score s_k in units of the mean's covariance C. Its squared length
@@ -301,27 +369,24 @@ class _Fit:
         influence of a task that counts is shortened by its own share of the mean.
         """
         mean = estimate.mean
-        x = estimate.rows.x
-        own_share = self.weights[:, None, None] * hat_blocks
-        spreads = hat_blocks - own_share @ hat_blocks
-        expected = np.maximum(np.trace(spreads, axis1=1, axis2=2), 1e-12)
-        dof = np.maximum(expected**2 / np.maximum(np.einsum("nrs,nrs->n", spreads, spreads), 1e-24), 1.0)
+        expected = np.maximum(moments.influence_means, 1e-12)
+        dof = np.maximum(expected**2 / np.maximum(moments.influence_squares, 1e-24), 1.0)
         values, vectors = np.linalg.eigh(mean.covariance)
         influence = mean.scores @ (vectors * np.sqrt(np.maximum(values, 0.0)))
-        score_variances = np.einsum("nrd,nrd->nd", x, x - own_share @ x)
+        score_variances = moments.score_variances
         z_scores = mean.scores / np.sqrt(np.maximum(score_variances, 1e-9 * score_variances.max() + screen.TINY))
         z_scores /= np.sqrt(self.tolerances)
         expected *= self.tolerances.mean(axis=1)
         self.collusion = screen.weigh_collusion(influence, float(np.median(dof)))
         # Outliers inflate the variance between tasks and hide in it, so tasks are compared with each other. But the
         # part of an influence that is due to the noise of rows is real, even if most tasks happen to be equal.
-        between_shares = estimate.diagonal * np.einsum("nrd,nrd->nd", x, x)
+        between_shares = estimate.diagonal * moments.squares
         noise_shares = np.clip(1 - np.median(between_shares, axis=0), LEAST_SCALE, 1.0)
         distance = np.minimum(
             screen.weigh_influence(np.vecdot(influence, influence) / expected, dof, float(noise_shares.mean())),
             screen.weigh_coordinates(z_scores, noise_shares),
         )
-        weights = screen.weigh_leverage(np.trace(hat_blocks, axis1=1, axis2=2)) * distance * self.collusion
+        weights = screen.weigh_leverage(moments.leverages) * distance * self.collusion
         change = float(np.abs(weights - self.weights).max())
         # A weight falls at once and rises by half the way, which keeps the iteration from swinging.
         self.weights = np.maximum(np.minimum(weights, (weights + self.weights) / 2), 1e-12)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from dmtl._mixed._span import RowSpan
 from dmtl._mixed.likelihoods import LEAST_CURVATURE, Quadratic, add_rows, class_contrasts, differentiate
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
@@ -46,8 +47,10 @@ def propagate(rows: Observations, mean: Vec, covariance: Mat, mode: Vec) -> Quad
     scores = rows.x @ mode.reshape(rows.x.shape[1], -1)
     slopes, curvatures, _ = differentiate(rows, scores)
     terms = _Terms(curvatures, _apply(curvatures, scores) - slopes)
+    span = RowSpan(rows, len(mean))
+    prior = span.project(mean), span.project_covariance(covariance)
     for _ in range(SWEEPS):
-        matched = _match_moments(rows, *_find_cavities(rows, terms, mean, covariance))
+        matched = _match_moments(rows, *_find_cavities(span.rows, terms, *prior))
         terms = _Terms(*(old + DAMPING * (new - old) for old, new in zip(terms, matched, strict=True)))
     return add_rows(rows, *terms)
 

@@ -33,12 +33,18 @@ class SummarySearch:
         candidates = _Candidates(rehearsal, stream(seed, Purpose.COLLUSION, NETWORK))
         tried = [(rehearsal.measure_harm(forgeries), forgeries) for forgeries in candidates.list_for(self.aim)]
         harm, best = max(tried, key=lambda pair: pair[0])
+        length = 1.0
+        tried_lengths = {length}
         for factor in LENGTH_FACTORS:
+            if factor * length in tried_lengths:
+                continue
+            tried_lengths.add(factor * length)
             scaled = {rank: forgery._replace(shift=factor * forgery.shift) for rank, forgery in best.items()}
             scaled_harm = rehearsal.measure_harm(scaled)
             if scaled_harm > harm:
                 harm = scaled_harm
                 best = scaled
+                length *= factor
         withheld = _choose_withheld(rehearsal, best)
         return {rank: forgery._replace(withheld=withheld) for rank, forgery in best.items()}
 

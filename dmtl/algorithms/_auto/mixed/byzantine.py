@@ -80,8 +80,8 @@ class FitRehearsal(Rehearsal):
         possible = [(summary, rows) for summary in rehearsed if (rows := factorise(summary, design))]
         self._honest = [rows for _, rows in possible]
         self._own_tasks = make_tasks_from_sums([summary for summary, _ in possible], design) if design.is_exact else []
-        fit = Fit(self._honest, design)
-        population = fit.prior_for(None)
+        self._clean_fit = Fit(self._honest, design)
+        population = self._clean_fit.prior_for(None)
         self.mean = population.mean
         self.noise = population.noise
         self.curvature = np.mean([summary.curvature for summary in rehearsed], axis=0)
@@ -89,13 +89,14 @@ class FitRehearsal(Rehearsal):
         self.deviations = np.array(
             [np.linalg.solve(one.curvature + ridge, one.linear - one.curvature @ self.mean) for one in rehearsed]
         )
-        self._clean_models = self._fit_honest_models(fit)
+        self._clean_models = self._fit_honest_models(self._clean_fit)
 
     def measure_harm(self, forgeries: Mapping[int, Forgery]) -> float:
         """Return the mean squared change of the honest ranks' scores."""
         forged = (falsify(own, forgeries[rank], self.mean, self.noise, self._design) for rank, own in self._own.items())
         possible = [rows for rows in (factorise(summary, self._design) for summary in forged) if rows]
-        changes = self._fit_honest_models(Fit([*self._honest, *possible], self._design)) - self._clean_models
+        fit = Fit([*self._honest, *possible], self._design, known=self._clean_fit)
+        changes = self._fit_honest_models(fit) - self._clean_models
         return float(np.vecdot(changes @ self.curvature, changes).mean())
 
     def _fit_honest_models(self, fit: Fit) -> Mat:

@@ -1,0 +1,42 @@
+"""The rows of a task with fewer rows than features, in an orthonormal basis of their span.
+
+A likelihood depends on a model only through its projection on that span. So its mode, its evidence and the posterior
+of each row's scores follow from the projected prior, whose matrices have the size of the rows.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from dmtl._mixed.population import MANY_PARAMETERS
+from dmtl.core._observations import Observations
+from dmtl.core.arrays import Mat, Vec
+
+__all__ = ["RowSpan"]
+
+
+class RowSpan:
+    """The projection of models on the span of some rows of classes; the identity where that would save little."""
+
+    def __init__(self, rows: Observations, parameters: int) -> None:
+        count, features = rows.x.shape
+        self.rows = rows
+        """The rows with the projected features."""
+        self._basis: Mat | None = None
+        # The level of counts has a prior of its own, so it must stay a parameter.
+        if rows.family != "poisson" and parameters > MANY_PARAMETERS and count < features:
+            basis, triangle = np.linalg.qr(rows.x.T)
+            self.rows = rows._replace(x=triangle.T)
+            self._basis = np.kron(basis, np.eye(parameters // features))
+
+    def project(self, model: Vec) -> Vec:
+        """Return the coordinates in the span of a ``model`` (d,)."""
+        return model if self._basis is None else model @ self._basis
+
+    def project_covariance(self, covariance: Mat) -> Mat:
+        """Return the covariance of these coordinates, given that (d, d) of the model."""
+        return covariance if self._basis is None else self._basis.T @ covariance @ self._basis
+
+    def embed(self, coordinates: Vec) -> Vec:
+        """Return the vector (d,) of the span that has these ``coordinates``."""
+        return coordinates if self._basis is None else self._basis @ coordinates
