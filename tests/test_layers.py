@@ -102,7 +102,8 @@ def calls(path: Path) -> set[str]:
 def test_only_the_command_line_imports_the_command_line_or_prints():
     for name, path in library().items():
         assert not {other for other in own(path, typing=True) if other.split(".")[0] in ("cli", "__main__")}, name
-        assert not calls(path) & {"print", "click.echo", "click.secho"}, name
+        prints_terms = name == "data._fetching"  # Whoever downloads a set must see its terms, in Python too.
+        assert prints_terms or not calls(path) & {"print", "click.echo", "click.secho"}, name
 
 
 class Class(NamedTuple):

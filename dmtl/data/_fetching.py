@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from dmtl.core.errors import ConfigError, unknown
-from dmtl.data._published import SETS, Source
+from dmtl.core.errors import ConfigError
+from dmtl.data._published import Source, find_source
 from dmtl.data.optional import optional_module
 
 __all__ = ["fetch"]
@@ -42,9 +42,7 @@ def fetch(name: str) -> Path:
     school: ...
     'school.mat'
     """
-    if name not in SETS:
-        raise unknown("downloadable data set", name, SETS)
-    source = SETS[name]._source
+    source = find_source(name)
     try:
         source.read()
     except ConfigError:

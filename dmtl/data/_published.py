@@ -18,7 +18,7 @@ from typing import Any, ClassVar, Literal, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.errors import ConfigError
+from dmtl.core.errors import ConfigError, unknown
 from dmtl.data.pool import Data, Pool
 
 __all__ = [
@@ -30,6 +30,7 @@ __all__ = [
     "PublishedSet",
     "School",
     "Source",
+    "find_source",
     "is_fetched",
 ]
 
@@ -231,9 +232,16 @@ SETS: dict[str, type[PublishedSet]] = {
 }
 
 
+def find_source(name: str) -> Source:
+    """Return the source of a set. Raises ConfigError for another name."""
+    if name not in SETS:
+        raise unknown("downloadable data set", name, SETS)
+    return SETS[name]._source
+
+
 def is_fetched(name: str) -> bool:
     """Return whether the cache has the file of a set."""
-    return SETS[name]._source.path.is_file()
+    return find_source(name).path.is_file()
 
 
 def _read_matlab(content: bytes) -> Any:
