@@ -9,9 +9,10 @@ from typing import Any, ClassVar
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._observations import COUNT_LOSSES
+from dmtl.core._observations import CLASS_LOSSES, NUMBER_LOSSES, SQUARED_LOSSES
 from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
+from dmtl.data._images.targets import name_loss
 from dmtl.data.pool import Data, Pool
 from dmtl.data.sparse import compressed, dense
 from dmtl.experiment._translation import translate
@@ -28,8 +29,7 @@ __all__ = ["collect_models", "describe_arrays", "is_arrays", "predict_rows"]
 
 _MOST_CLASSES = 10
 """Unless the loss decides, integer targets with more different values are quantities."""
-_OF_CLASSES = ("logistic", "softmax", "hinge")
-_OF_NUMBERS = ("least-squares", "gp-features", *COUNT_LOSSES)
+_OF_NUMBERS = (*SQUARED_LOSSES, *NUMBER_LOSSES)
 
 _Rows = tuple[NDArray[np.float64], NDArray[Any]]
 
@@ -156,18 +156,18 @@ def _read_rows(pair: Sequence[Any], first: Any, where: str) -> _Rows:
 
 def _encode_targets(parts: Sequence[NDArray[Any]], loss: Any) -> _Rows:
     """Return all targets as numbers, and their classes."""
-    name = translate("task", to_spec("task", loss, "loss"))["name"] if loss else ""
+    name = name_loss(translate("task", to_spec("task", loss, "loss"))) if loss else ""
     is_text = [part.dtype.kind == "U" for part in parts]
     if any(is_text) and (name in _OF_NUMBERS or not all(is_text)):
         raise ConfigError("y has text where numbers are needed. Give numbers, or classes in all tasks and no loss.")
     y = np.concatenate(parts)
     classes, codes = np.unique(y, return_inverse=True)
     is_whole = y.dtype.kind != "f" or bool((classes % 1 == 0).all())
-    if name in _OF_CLASSES and not (is_whole and len(classes) > 1):
+    if name in CLASS_LOSSES and not (is_whole and len(classes) > 1):
         raise ConfigError(f"the loss {name!r} needs two or more classes as y. For numbers give loss='least-squares'.")
     most = 2 if y.dtype.kind == "f" else _MOST_CLASSES
     has_classes = any(is_text) or (is_whole and 1 < len(classes) <= most)
-    if name in _OF_NUMBERS or not (has_classes or name in _OF_CLASSES):
+    if name in _OF_NUMBERS or not (has_classes or name in CLASS_LOSSES):
         return y.astype(np.float64), classes[:0]
     if len(classes) == 1:
         raise ConfigError(f"y has 1 class, {str(classes[0])!r}. Give rows of at least two classes.")

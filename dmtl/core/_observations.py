@@ -9,11 +9,19 @@ from numpy.typing import NDArray
 
 from dmtl.core.arrays import Mat, Vec
 
-__all__ = ["COUNT_LOSSES", "Family", "Observations"]
+__all__ = ["CLASS_LOSSES", "COUNT_LOSSES", "LINEAR_LOSSES", "NUMBER_LOSSES", "SQUARED_LOSSES", "Family", "Observations"]
 
 Family = Literal["gaussian", "bernoulli", "categorical", "poisson"]
 """Negative binomial counts belong to Poisson's family, with a dispersion."""
 COUNT_LOSSES = ("poisson", "negative-binomial")
+LINEAR_LOSSES = ("least-squares", "logistic", "softmax", *COUNT_LOSSES)
+"""The losses of linear models with a likelihood."""
+CLASS_LOSSES = ("softmax", "logistic", "hinge", "cross-entropy")
+"""The losses whose targets are classes. Here and below, a loss of the task 'torch' counts by its own name."""
+NUMBER_LOSSES = (*COUNT_LOSSES, "mse", "bearing")
+"""The losses whose targets are quantities."""
+SQUARED_LOSSES = ("least-squares", "gp-features")
+"""The losses whose targets are quantities, but which also separate two classes."""
 
 
 class Observations(NamedTuple):

@@ -11,7 +11,7 @@ from typing import ClassVar, Literal
 
 from dmtl._inputs.advice import advise
 from dmtl._inputs.text import name_list, name_order
-from dmtl.core._observations import COUNT_LOSSES
+from dmtl.core._observations import CLASS_LOSSES, COUNT_LOSSES, NUMBER_LOSSES, SQUARED_LOSSES
 from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate
 from dmtl.data.collective import OwnRanks
@@ -56,8 +56,8 @@ class File(Data):
     A column or array ``group`` has the same value for rows that must not be divided between training and test, and
     ``test`` has 1 for test rows. They are no features then; group=none and test=none make them features again.
     row_weights and exposure name columns that are no features either.
-    Text has classes, and so have at most ten different whole numbers; other targets are quantities. target_kind decides
-    otherwise.
+    target_kind or else a named loss decides whether targets are classes or quantities; least-squares takes two values
+    as classes. Otherwise text has classes, and so have at most ten different whole numbers.
     Under mpirun each rank keeps only the rows of its own task, and opens no file of another except to find that column:
     there may be another file on every host. The ranks agree on the type of each column, on categories and on classes
     before round 0, and min_count limits what they tell each other for that.
@@ -78,8 +78,8 @@ class File(Data):
     drop: str = ""
     """columns to leave out, joined by +; in all such lists a name with a + is in brackets: age+[Na+]"""
     target_kind: Literal["auto", "classes", "numbers", "scales"] = "auto"
-    """whether targets are classes or quantities; auto: by their values; scales: the same, but a few whole numbers such
-    as 60, 70, 80 or ratings from 1 to 5 are quantities"""
+    """whether targets are classes or quantities; auto: by the loss or their values; scales: the same, but a few whole
+    numbers such as 60, 70, 80 or ratings from 1 to 5 are quantities"""
     classes: int = -1
     """-1: as many as there are; 0: as target_kind=numbers; c >= 2: 0 .. c-1, or up to c different values in order"""
     categories: Literal["refuse", "onehot"] = "refuse"
@@ -263,10 +263,20 @@ class File(Data):
         return Asked(f"{self.path!r}, target {self.target!r}", kind, self.classes, self.by_type)
 
 
-def read_for_loss(source: File, loss: str) -> Data:
-    """Return a source for the loss that a setting names. The targets of a loss of counts are never classes."""
-    asked = source._asked._replace(kind="numbers") if loss in COUNT_LOSSES and source._auto_kind else source._asked
-    return _Adapted(source, source.reading._replace(loss=loss), asked)
+def read_for_loss(source: File, task: str, loss: str = "") -> Data:
+    """Return a source for the task that a setting names, whose ``loss`` decides on the kind of the targets.
+
+    The loss is empty if the task takes both kinds, and in runs of earlier formats.
+    """
+    asked = source._asked
+    if source._auto_kind and not asked.numbers:
+        if task in COUNT_LOSSES or loss in NUMBER_LOSSES:
+            asked = asked._replace(kind="numbers")
+        elif loss in CLASS_LOSSES and not (source.trials or source.formula):  # These may make shares of successes.
+            asked = asked._replace(kind="classes")
+        elif loss in SQUARED_LOSSES:
+            asked = asked._replace(only_two_classes=True)
+    return _Adapted(source, source.reading._replace(loss=task), asked)
 
 
 def keep_stored_type(source: Data) -> Data | None:

@@ -9,13 +9,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.text import name_order
-from dmtl.core._observations import COUNT_LOSSES
+from dmtl.core._observations import CLASS_LOSSES, NUMBER_LOSSES, SQUARED_LOSSES
 from dmtl.core.errors import ConfigError
 
 __all__ = ["CLASS_LOSSES", "MOST_CLASSES", "find_labels", "name_loss", "needs_numbers", "number_values", "read_targets"]
 
 MOST_CLASSES = 1000
-CLASS_LOSSES = ("softmax", "logistic", "hinge", "cross-entropy")
 
 
 def name_loss(spec: Mapping[str, Any] | None) -> str:
@@ -25,7 +24,7 @@ def name_loss(spec: Mapping[str, Any] | None) -> str:
 
 def needs_numbers(loss: str, targets: NDArray[Any]) -> bool:
     """Return whether a loss can take these targets only as quantities. Least squares also separates two classes."""
-    return loss in (*COUNT_LOSSES, "mse") or (loss == "least-squares" and len(np.unique(targets)) > 2)
+    return loss in NUMBER_LOSSES or (loss in SQUARED_LOSSES and len(np.unique(targets)) > 2)
 
 
 def find_labels(targets: NDArray[Any], loss: str) -> NDArray[Any] | None:

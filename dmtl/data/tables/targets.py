@@ -37,6 +37,8 @@ class Asked(NamedTuple):
     by_type: bool
     stored: tuple[str, ...] = ()
     """The classes of the run that this one continues."""
+    only_two_classes: bool = False
+    """Whether more than two different numbers are quantities."""
 
     @property
     def numbers(self) -> bool:
@@ -109,7 +111,7 @@ class _TargetReader:
         self._sources = sources
         self._tables = agreement.tables
         self._how = how
-        is_open = not (asked.numbers or how.loss in ("least-squares", *COUNT_LOSSES))
+        is_open = not (asked.numbers or asked.only_two_classes or how.loss in ("least-squares", *COUNT_LOSSES))
         if is_open and all(name in agreement.labelled and not agreement.counts[name].fractions for name in how.targets):
             asked = asked._replace(kind="classes")
         self._asked = asked
@@ -332,6 +334,8 @@ def _are_on_a_scale(values: Sequence[float]) -> bool:
 
 
 def _most_classes(is_text: bool, asked: Asked) -> int:
+    if asked.only_two_classes and not is_text:
+        return 2
     if is_text or asked.named or asked.by_type:
         return max(MOST_CLASSES, asked.classes)
     return 0 if asked.numbers else MANY

@@ -23,11 +23,11 @@ from dmtl.data.sparse import dense, is_sparse
 from dmtl.data.split import choose_tasks, chosen, reordered
 from dmtl.data.synthetic import Synthetic
 from dmtl.experiment._earlier_run import EarlierRun
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.placement import placed
 from dmtl.experiment.specs import Spec, describe, explicit, make, optional
 from dmtl.experiment.stages._seating import Seating, Seats, check_unnamed, list_codes
-from dmtl.formats.table import FIRST_FORMAT_WITH_TASK_DIGESTS
+from dmtl.formats.table import FIRST_FORMAT_WITH_STATED_TARGETS, FIRST_FORMAT_WITH_TASK_DIGESTS
 from dmtl.network.generators.common import GraphGenerator, renumber
 from dmtl.network.weights import Graph, Links, links_of
 from dmtl.tasks._row_values import check_support
@@ -229,7 +229,12 @@ def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
         return data
     if earlier and earlier.schema and data.reading.rules.has_schema:
         return continue_schema(data, earlier.schema, earlier.classes)
-    return read_for_loss(data, config.task["name"]) if config.task else data
+    if not config.task:
+        return data
+    from dmtl.data._images.targets import name_loss
+
+    decides_targets = true_format(config) >= FIRST_FORMAT_WITH_STATED_TARGETS
+    return read_for_loss(data, config.task["name"], name_loss(config.task) if decides_targets else "")
 
 
 def _adapt_images(data: Data, config: Config) -> Data:
