@@ -13,9 +13,12 @@ from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.node import Node
 from dmtl.core.random import Purpose, stream
-from dmtl.experiment._checked_run import tasks_of
+from dmtl.experiment._checked_run import datasets_of, tasks_of
 from dmtl.experiment._defence._neural_screen import NETWORK_LOSSES
+from dmtl.experiment.builder import Builder
+from dmtl.experiment.config import true_format
 from dmtl.experiment.plan import Draft, Plan
+from dmtl.formats.table import FIRST_FORMAT_WITH_ONE_BASELINE
 from dmtl.tasks.least_squares import LeastSquaresTask
 from dmtl.tasks.linear import LinearTask
 
@@ -38,28 +41,45 @@ def plan_local(local: Local, draft: Draft) -> Plan:
         method = Local(steps=MedianPull().steps, optimizer="adam")
         changes = list_changes(local, method, "'local' trains a neural network as 'median-pull' does.")
         return draft._replace(settings=draft.settings.record(changes)).assemble(method)
+    config = draft.config
+    if local.best and config.byzantine and true_format(config) >= FIRST_FORMAT_WITH_ONE_BASELINE:
+        is_open = draft.settings.find_stated("truthful_scales") is None
+        if is_open and any(group.attack for group in config.byzantine):
+            settings = draft.settings.decide("truthful_scales", True, "no attacker may distort learning alone.")
+            return draft._replace(settings=settings).assemble(local)
     return draft.assemble(local)
 
 
 def score_alone(plan: Plan, nodes: Sequence[Node]) -> dict[int, Mapping[str, float]]:
     """Return the test metrics of the baseline for these nodes, if they are linear. It makes no collective call.
 
+    These are the metrics of ``local:best=true``, whatever the method of the run; see ``Datasets.prepare_baseline``.
     Many ranks are represented by a random sample, which does not depend on how they are divided among processes.
     """
     config = plan.config
     tasks = {node.view.rank: node.task for node in nodes if isinstance(node.task, LinearTask)}
-    if not (config.baseline and tasks) or config.stream or plan.method._sharing is Sharing.NOTHING:
+    if not tasks or plan.method._sharing is Sharing.NOTHING:
+        return {}
+    run_data = datasets_of(plan, final=True)
+    data = run_data.prepare_baseline()
+    if not (data and data.has_scale):
         return {}
     from dmtl.algorithms._auto.alone import fit_once  # Other runs need not load it.
 
     first = nodes[0].task
     count = _SAMPLED_RANKS + isinstance(first, LeastSquaresTask) * _BATCHED_NUMBERS // first.dim**2
-    honest = np.setdiff1d(np.arange(plan.topology.size), [*plan.byzantine])
+    honest = np.setdiff1d(np.arange(plan.topology.size), [*plan.byzantine], assume_unique=True)  # Loads no numpy.ma.
     sample = stream(config.seed, Purpose.INIT, plan.topology.size).permutation(honest)[:count].tolist()
     tested = {rank: tasks[rank] for rank in sample if rank in tasks and len(tasks[rank].parts.test.y)}
     scores: dict[int, Mapping[str, float]] = {}
     with suppress(ConfigError, np.linalg.LinAlgError), np.errstate(all="ignore"):  # The run can do without a baseline.
-        for rank, fit in zip(tested, fit_once([*tested.values()], tasks_of(plan).cache.local_fits), strict=True):
+        known_fits = tasks_of(plan).cache.local_fits
+        if data is not run_data:
+            builder = Builder(tuned=False)
+            builder.ranks = sorted(tested)
+            tested = {rank: builder.task(data, plan.task, rank) for rank in builder.ranks}
+            known_fits = {}
+        for rank, fit in zip(tested, fit_once([*tested.values()], known_fits), strict=True):
             metrics = tested[rank].evaluate(fit.model)
             scores[rank] = {name: value for name, value in metrics.items() if name.startswith("test_")}
     return scores

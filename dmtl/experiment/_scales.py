@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from dmtl.algorithms.coupled.local import is_plain_local
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method
@@ -11,7 +14,12 @@ from dmtl.experiment.stages.data import Rows
 from dmtl.experiment.user_code import is_place
 from dmtl.tasks.rows import Rescalable
 
-__all__ = ["decide_scales"]
+__all__ = ["decide_scales", "is_scale_part_of_model"]
+
+
+def is_scale_part_of_model(task: Mapping[str, Any] | None, features: object) -> bool:
+    """Return whether the scale decides which functions a linear model has: with a feature map, or without intercept."""
+    return bool(features) or not (task or {}).get("bias", True)
 
 
 def decide_scales(settings: Settings, method: Method, data: Rows) -> Settings:

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from functools import cache, cached_property, partial
 from itertools import pairwise
 from math import hypot
+from typing import Any
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -21,7 +23,7 @@ from dmtl._inputs.advice import advise
 from dmtl._inputs.text import list_names
 from dmtl.core._batched.groups import FEWEST
 from dmtl.core._batched.values import each, from_batch, number
-from dmtl.core._observations import COUNT_LOSSES
+from dmtl.core._observations import COUNT_LOSSES, LINEAR_LOSSES
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Mask, Mat, Vec
@@ -64,17 +66,19 @@ from dmtl.data.split import (
 from dmtl.experiment._caches import BatchedCache, once
 from dmtl.experiment._data_warnings import column_name, warn_of_gaps, warn_of_scales
 from dmtl.experiment._earlier_run import EarlierRun
+from dmtl.experiment._scales import is_scale_part_of_model
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.rough import rough_rows, rough_tasks
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.stages.data import NATURAL
 from dmtl.experiment.stages.network import Byzantine
-from dmtl.formats.table import FIRST_FORMAT_WITH_KEPT_CLASSES
+from dmtl.formats.table import FIRST_FORMAT_WITH_KEPT_CLASSES, FIRST_FORMAT_WITH_ONE_BASELINE
 
 __all__ = ["Datasets"]
 
 _Gather = Callable[[], Sequence[Sequence[Vec]]]
 
+_BASELINE_TOPIC = "features of all training rows"
 _BLOCK_NUMBERS = 2**18
 """The most numbers in a block of ranks, so that the block stays in the processor's cache."""
 _FEWEST_MEASURED = 64
@@ -167,6 +171,7 @@ class Datasets:
             self.own.send_ahead(ROWS, lambda rank: self._digests([rank])[0])
         if self.config.targets == "common" and not self.config.start_from:
             self._send_target_statistics()
+        self._send_baseline_ahead()
         self._agree_on_population()
         if self.config.start_from:
             self._gather_new_tasks()
@@ -174,6 +179,43 @@ class Datasets:
             self._agree_on_scale()
             self._agree_on_target_scale()
         self.agree_on_dictionary()
+
+    @once
+    def prepare_baseline(self) -> Datasets | None:
+        """Return the data of learning alone, which are these or a ``_BaselineData``; None if the run has no baseline.
+
+        The scale of the run stays if it is part of the model, or comes from ``--start-from``. Sites that limit what
+        they disclose send nothing more, so they have a baseline only on the common scale, with no rows held out.
+        """
+        config = self.config
+        if not config.baseline or config.stream:
+            return None
+        is_common = config.standardise == "common"
+        is_linear = (config.task or {}).get("name") in LINEAR_LOSSES
+        if not is_linear or config.start_from or is_dictionary(config.features):
+            return self
+        if not is_common and is_scale_part_of_model(config.task, config.features):
+            return self
+        has_usual_scale = is_common and not config.held_out
+        if has_usual_scale and not any(map(self._falsifies_scales, self.byzantine)):
+            return self
+        if true_format(config) < FIRST_FORMAT_WITH_ONE_BASELINE:
+            return self
+        if self._gate.active:
+            return self if has_usual_scale else None
+        members: dict[str, Any] = {member.name: getattr(self, member.name) for member in fields(self)}
+        members["config"] = msgspec.structs.replace(config, standardise="common", held_out=0.0, strict_scales=True)
+        members["byzantine"] = {}
+        return _BaselineData(**members, run=self)
+
+    def _send_baseline_ahead(self) -> None:
+        if self.own and (baseline := self.prepare_baseline()) and baseline is not self:
+            baseline.agree()
+
+    @property
+    def has_scale(self) -> bool:
+        """Whether the rows can be scaled without another collective call, once ``agree`` has been called."""
+        return True
 
     @once
     def _gather_new_tasks(self) -> list[str]:
@@ -246,6 +288,7 @@ class Datasets:
     def digests(self) -> list[str]:
         """Return a hash of the rows of each rank. Processes that read the same data compute all hashes locally."""
         if self.own and self.local_rows_only:
+            self._send_baseline_ahead()
             return self.own.ask(ROWS, lambda rank: self._digests([rank])[0], str)
         ranks = range(len(self.rows))
         blocks = [ranks[first : first + self.block] for first in ranks[:: self.block]]
@@ -546,14 +589,14 @@ class Datasets:
         def is_measured(rank: int) -> Mask | bool:
             return True if not known or known[rank].count.all() else known[rank].count > 0
 
+        gather = self._send_statistics("features", self.pool.x.shape[1], self._make_feature_measure(), is_measured)
+        return [Statistics(*answer) for answer in gather()]
+
+    def _make_feature_measure(self) -> Callable[[int], Statistics]:
+        """Return a function from a rank to the statistics of its features before they are scaled."""
         is_unchanged = self.is_complete and not self.shift
         local = self._unscaled_statistics if is_unchanged else self._measure(self._raw_data, lambda data: data.x)
-
-        def measure(rank: int) -> Statistics:
-            return self._measure_without_gaps(rank) if self._ignores_gaps(rank) else local(rank)
-
-        gather = self._send_statistics("features", self.pool.x.shape[1], measure, is_measured)
-        return [Statistics(*answer) for answer in gather()]
+        return lambda rank: self._measure_without_gaps(rank) if self._ignores_gaps(rank) else local(rank)
 
     @once
     def _agree_on_target_scale(self) -> Scale | None:
@@ -635,6 +678,73 @@ class Datasets:
     @cached_property
     def _earlier(self) -> EarlierRun:
         return EarlierRun(self.config.start_from)
+
+
+@dataclass(frozen=True)
+class _BaselineData(Datasets):
+    """The rows of learning alone, for a ``run`` whose own rows are prepared in another way.
+
+    In ``local:best=true`` every rank fits all its training rows, on the common scale of all training rows. A run beside
+    it may have another ``--standardise``, hold rows out for its screen, or have attackers that shift its scale. None of
+    these reaches the rows here. Their targets keep the units of the run, on which the predictions do not depend.
+
+    The statistics for that scale cause no collective call. They travel with one that the run makes anyway, and if none
+    follows, a process that has all rows computes them itself. A run without a common scale sends them only if all
+    processes could read all rows.
+    """
+
+    run: Datasets = field(kw_only=True)
+
+    def agree(self) -> None:
+        """Let the statistics of this process travel with the next collective call."""
+        if self.shift:  # It needs whole rows, so all processes must first agree on the values for gaps.
+            self._agree_on_population()
+        is_secret = self.local_rows_only and not (self.own and self.own.has_whole_table)
+        if self.own and (self.run.config.standardise == "common" or not is_secret):
+            self.own.send_numbers_ahead(_BASELINE_TOPIC, self._describe_features)
+
+    @property
+    def has_scale(self) -> bool:
+        """Whether the statistics of all ranks have arrived, or can be computed here."""
+        return self._has_answers or not self.local_rows_only
+
+    @property
+    def _has_answers(self) -> bool:
+        return bool(self.own and self.own.has_answers(_BASELINE_TOPIC))
+
+    @once
+    def _gather_feature_statistics(self) -> list[Statistics]:
+        if self.own and self._has_answers:
+            # Sums of unaligned numbers can have other last bits, so the received arrays are copied.
+            answers = self.own.ask_numbers(_BASELINE_TOPIC, self._describe_features)
+            return [Statistics(*map(np.array, answer)) for answer in answers]
+        return [self._describe_features(rank) for rank in range(len(self.rows))]
+
+    def _describe_features(self, rank: int) -> Statistics:
+        if not self._ignores_gaps(rank):
+            return self._measure_features(rank) if self.shift else self._unscaled_statistics(rank)
+        known = self._describe_known(rank)
+        statistics = self._measure_features(rank) if self.shift else Statistics(known.mean, known.variance)
+        return Statistics(*np.where(known.count > 0, statistics, np.nan))
+
+    @cached_property
+    def _measure_features(self) -> Callable[[int], Statistics]:
+        return self._make_feature_measure()
+
+    @cached_property
+    def parts(self) -> Callable[[int], NDArray[np.int64]]:
+        """A function from a rank to the parts of its rows."""
+        return super().parts if self.run.config.held_out else self.run.parts
+
+    @cached_property
+    def _unscaled_statistics(self) -> Callable[[int], Statistics]:
+        return super()._unscaled_statistics if self.run.config.held_out else self.run._unscaled_statistics
+
+    def _agree_on_population(self) -> Population | None:
+        return self.run._agree_on_population()
+
+    def _agree_on_target_scale(self) -> Scale | None:
+        return self.run._agree_on_target_scale()
 
 
 def _has_gaps(data: Dataset) -> bool:

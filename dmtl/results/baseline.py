@@ -1,7 +1,7 @@
 """The run against which gains count: each rank alone, and trained as well as in the run that it is compared with.
 
-A linear loss has a best model of its own, that of ``local:best=true``, whose test errors every run records. Every other
-model is only as good as its training, so its baseline takes the steps of the method and leaves out the messages. All
+For a linear loss it is ``local:best=true`` on the common scale, whose test errors every run records. Every other model
+is only as good as its training, so its baseline takes the steps of the method and leaves out the messages. All
 functions take the settings of a planned run, as its folder stores them.
 """
 
@@ -12,13 +12,14 @@ import shlex
 from collections.abc import Mapping
 from typing import Any
 
+from dmtl.core._observations import LINEAR_LOSSES
 from dmtl.experiment._alone import NETWORK_LOSSES
+from dmtl.experiment._scales import is_scale_part_of_model
 from dmtl.experiment.registry import BUILTIN, find
 from dmtl.results.report.reader import spec_text
 
-__all__ = ["BEST_ALONE", "advise_baseline", "better_baseline", "choose_baseline", "learns_alone"]
+__all__ = ["BEST_ALONE", "LINEAR_LOSSES", "advise_baseline", "better_baseline", "choose_baseline", "learns_alone"]
 
-LINEAR_LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
 BEST_ALONE = {"algorithm": {"name": "local", "best": True}}
 _PULLS = ("median-pull", "bounded-pull")
 """The methods that learn alone with strength=0."""
@@ -68,8 +69,15 @@ def better_baseline(baseline: Settings, config: Settings | None = None) -> str:
     """Return the options of a fairer baseline for the run ``config`` than the run ``baseline``; empty if it is fair."""
     config = config or baseline
     wanted = choose_baseline(config)
-    is_fair = baseline["algorithm"].get("best") if wanted == BEST_ALONE else choose_baseline(baseline) == wanted
+    is_fair = _is_best_alone(baseline) if wanted == BEST_ALONE else choose_baseline(baseline) == wanted
     return "" if is_fair else advise_baseline(config)
+
+
+def _is_best_alone(config: Settings) -> bool:
+    """Return whether a run of linear tasks is learning alone itself, with the scale and the rows of the definition."""
+    is_common = config.get("standardise", "auto") in ("auto", "common")
+    has_right_scale = is_common or is_scale_part_of_model(config.get("task"), config.get("features"))
+    return bool(config["algorithm"].get("best")) and has_right_scale and not config.get("held_out")
 
 
 def _choose_method(method: Settings, loss: str | None, is_stream: bool) -> dict[str, Any]:

@@ -9,6 +9,7 @@ import pytest
 
 from dmtl import fit, plan
 from dmtl.core.errors import ConfigError
+from dmtl.data.collective import Collective
 from dmtl.experiment._alone import score_alone
 from dmtl.experiment.config import load
 from dmtl.results.report.formatting import number
@@ -129,3 +130,108 @@ def test_the_classical_model_has_the_same_baseline_as_auto():
     forms = ({}, {"random": "1", "robust": False})
     auto, classical = (fit(table, target="y", task="site", folds=2, **form).summary().validation for form in forms)
     assert classical.scores[0].alone == pytest.approx(auto.scores[0].alone)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"standardise": "own"},
+        {"standardise": "none"},
+        {"algorithm": "diffusion", "screen": "loss-weighted"},
+        {"algorithm": "empirical-bayes", "standardise": "own", "held_out": 0.3},
+        {"tune": "auto", "rounds": 0, "standardise": "own"},
+        {"screen": "auto", "byzantine": {8: "push", 9: "push"}},
+        {"algorithm": "auto", "rounds": 0, "byzantine": {8: "forge", 9: "forge"}},
+    ],
+    ids=str,
+)
+def test_the_baseline_of_a_rank_does_not_depend_on_the_run_beside_it(change):
+    expected = list_errors(STATES | {"algorithm": "local:best=true"})
+    recorded = record(STATES | change)
+    assert [recorded[rank]["test_rmse"] for rank in range(8)] == pytest.approx(expected[:8])
+
+
+def test_attackers_do_not_distort_a_run_of_learning_alone():
+    settings = STATES | {"algorithm": "local:best=true"}
+    attacked = settings | {"byzantine": {8: "push", 9: "push"}}
+    assert list_errors(attacked)[:8] == list_errors(settings)[:8]
+    assert list_errors(attacked | {"format": 10})[:8] != list_errors(settings | {"format": 10})[:8]
+
+
+def write_sites(has_gaps=False):
+    rng = np.random.default_rng(0)
+    task = np.arange(4).repeat(24)
+    x = rng.normal(size=(96, 5)) * rng.uniform(0.3, 3, size=(4, 5))[task]
+    y = x @ rng.normal(size=5) + 3 * rng.normal(size=96)
+    x[(rng.random(x.shape) < 0.1) & has_gaps] = np.nan
+    np.savez("rows.npz", X=x, y=y, task=task)
+    return "rows.npz,missing=mean" if has_gaps else "rows.npz"
+
+
+def test_the_baseline_with_gaps_does_not_depend_on_the_scale():
+    settings = {"data": write_sites(has_gaps=True)}
+    recorded = record(settings | {"standardise": "own", "held_out": 0.3})
+    expected = list_errors(settings | {"algorithm": "local:best=true"})
+    assert [recorded[rank]["test_rmse"] for rank in range(4)] == pytest.approx(expected)
+
+
+@pytest.mark.parametrize("model", [{"features": "rbf"}, {"task": "least-squares:bias=false"}])
+def test_a_scale_that_is_part_of_the_model_is_that_of_the_baseline_too(model):
+    settings = {"data": write_sites(), "standardise": "none", "algorithm": "laplacian"} | model
+    expected = list_errors(settings | {"algorithm": "local:best=true"})
+    assert [scores["test_rmse"] for _, scores in sorted(record(settings).items())] == pytest.approx(expected)
+    assert list_errors(make_reference(settings)) == expected
+
+
+def test_sites_that_limit_what_they_disclose_have_the_right_baseline_or_none():
+    with np.load(write_sites()) as rows:
+        for task in range(4):
+            np.savez(f"site{task}.npz", X=rows["X"][rows["task"] == task], y=rows["y"][rows["task"] == task])
+    settings = {"data": "file:site{task}.npz"}
+    assert len(record(settings)) == 4
+    assert not record(settings | {"standardise": "own"})
+
+
+def test_a_stored_study_keeps_the_scale_of_its_baseline():
+    assert (
+        make_reference(STATES | {"algorithm": "laplacian", "standardise": "own", "format": 10})["standardise"] == "own"
+    )
+
+
+def test_a_local_run_on_another_scale_is_not_taken_for_learning_alone():
+    options = [f"--{key}={value}" for key, value in STATES.items()]
+    dmtl("run", *options, "--algorithm", "local:best=true", "--standardise", "own", "--out", "own")
+    dmtl("run", *options, "--algorithm", "laplacian", "--rounds", "5", "--out", "run")
+    assert "on the common scale; a fairer one is" in " ".join(dmtl("report", "own", "run").stdout.split())
+
+
+def record_on_ranks(settings):
+    """Return the baseline of this process, and the number of its collective calls before round 0."""
+    from mpi4py import MPI
+
+    class Counting(Collective):
+        calls = 0
+
+        def exchange(self, topic, fact):
+            self.calls += 1
+            return MPI.COMM_WORLD.allgather(fact)
+
+    collective = Counting(MPI.COMM_WORLD.rank, MPI.COMM_WORLD.size)
+    run = plan(load(settings), seat=collective)
+    run.agree()
+    return score_alone(run, [run.node(rank) for rank in run.held]), collective.calls
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize("source", ["file", "synthetic:tasks=4,rows=20"])
+@pytest.mark.parametrize(
+    "change", [{"standardise": "own"}, {"held_out": 0.3}, {"byzantine": {3: "sign-flip"}}], ids=str
+)
+def test_ranks_have_the_baseline_of_a_simulation_without_a_further_collective_call(
+    source, change, tmp_path, shared_job
+):
+    data = str(tmp_path / write_sites(has_gaps=True)) if source == "file" else source
+    settings = {"data": data, "algorithm": "laplacian", "rounds": 1} | change
+    scores, calls = zip(*shared_job(4, record_on_ranks, settings), strict=True)
+    assert {rank: own[rank] for own in scores for rank in own} == record(settings)
+    assert calls[0] == shared_job(4, record_on_ranks, settings | {"baseline": False})[0][1]

@@ -38,6 +38,8 @@ def baseline_advice(runs: Sequence[Run], summaries: Sequence[RunReport]) -> list
         if summary.baseline in configs and (options := better_baseline(configs[summary.baseline], run.config)):
             is_linear = choose_baseline(run.config) == BEST_ALONE
             fault = "is not the best that a rank can do alone" if is_linear else f"is not trained as {summary.name} is"
+            if is_linear and configs[summary.baseline]["algorithm"].get("best"):
+                fault = "does not use all training rows on the common scale"
             best = mean(rank.alone.get(summary.metric) for rank in run.honest)
             recorded = f" That has the error {number(best)}, and counts if you leave out {summary.baseline}."
             return [f"The baseline {fault}; a fairer one is {options}." + recorded * (best is not None)]
