@@ -120,6 +120,12 @@ def test_a_folder_of_the_users_keeps_its_meaning_although_it_has_the_name_of_a_s
     assert dmtl.plan(load({"data": "school"})).pool.labels == ("a", "b")
 
 
+def test_results_under_the_name_of_a_set_do_not_hide_it(tmp_path, monkeypatch):
+    fill_cache(monkeypatch, tmp_path, "school")
+    for _ in range(2):
+        assert command("run", "--data", "school", "--rounds", "3", "--out", "school", "--overwrite").code == 0
+
+
 @pytest.mark.parametrize("name", ["har", "vehicle"])
 def test_a_benchmark_without_a_name_says_how_to_read_it(name):
     for arguments in (("run", "--data", name), ("fetch", name)):
