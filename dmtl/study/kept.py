@@ -26,6 +26,7 @@ import numpy as np
 from dmtl.api.simulate import simulate
 from dmtl.core.errors import DivergedError
 from dmtl.core.task import Task
+from dmtl.data._published import is_fetched
 from dmtl.data.pool import Dataset
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
@@ -107,8 +108,8 @@ class Kept(Board):
         return bool(np.mean(errors[CENTRAL]) <= (1 - LEAST_GAIN) * np.mean(errors[ALONE]))
 
     def of(self, files: bool) -> Kept:
-        """Return the board of the measured sets with a gain; without ``files`` of those that need none."""
-        names = [name for name in SETS if self.has_gain(name) and (files or not SETS[name].in_file)]
+        """Return the board of the measured sets with a gain; without ``files`` of those that are available."""
+        names = [name for name in SETS if self.has_gain(name) and (files or not SETS[name].in_file or is_fetched(name))]
         errors = Board.published(self)
         return replace(self, settings={name: {} for name in names if ("auto", name, NONE) in errors})
 

@@ -9,8 +9,9 @@ from dmtl.algorithms._auto.alone import learn_alone
 from dmtl.core.errors import ConfigError
 from dmtl.study.board import NONE, Board
 from dmtl.study.kept import ALONE, BLIND, CENTRAL, KEPT, built, error_of, measured
-from dmtl.study.related import related
+from dmtl.study.related import related, rows_of
 from tests.support.commands import dmtl
+from tests.support.published import TASK, fill_cache
 
 
 def test_the_server_keeps_all_of_its_gain_and_learning_alone_nothing():
@@ -55,3 +56,11 @@ def test_a_real_set_is_read_from_its_file_and_a_missing_one_is_named(tmp_path):
     tasks = related("landmine", 0, str(tmp_path))
     assert [(len(data.y), len(data.test_y)) for data in tasks] == [(60, 10)] * 20
     assert len(np.unique(np.concatenate([part for data in tasks for part in (data.x, data.test_x)]))) == 20 * 70
+
+
+def test_the_board_of_methods_takes_the_sets_that_have_been_fetched(tmp_path, monkeypatch):
+    assert "school" not in KEPT.of(files=False).settings
+    x, y = fill_cache(monkeypatch, tmp_path, "school")
+    assert "school" in KEPT.of(files=False).settings
+    for found, expected in zip(rows_of("school", ""), (x[:, :27], y, TASK), strict=True):
+        np.testing.assert_array_equal(found, expected)
