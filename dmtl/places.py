@@ -15,7 +15,7 @@ from typing import Any
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.legacy.members import restore
 
-__all__ = ["checked", "named"]
+__all__ = ["checked", "named", "run_checks"]
 
 _CHECKS: list[Callable[[str], None]] = []
 
@@ -30,6 +30,12 @@ def checked(check: Callable[[str], None]) -> Iterator[None]:
         _CHECKS.remove(check)
 
 
+def run_checks(import_path: str) -> None:
+    """Call the checks of ``checked``, also for code that another process is going to run."""
+    for check in tuple(_CHECKS):
+        check(import_path)
+
+
 def named(import_path: str, what: str) -> Any:
     """Return the object at a path; ``what`` it is for opens the error message if it is not there.
 
@@ -38,8 +44,7 @@ def named(import_path: str, what: str) -> Any:
     module, _, name = import_path.rpartition(":")
     if not module or not name.isidentifier():
         raise ConfigError(f"{what} is {import_path!r}. Write FILE.py:NAME or package.module:NAME.")
-    for check in _CHECKS:
-        check(import_path)
+    run_checks(import_path)
     restore()
     loaded = _file(str(Path(module).resolve()), module) if module.endswith(".py") else _module(module)
     if not hasattr(loaded, name):

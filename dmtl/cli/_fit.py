@@ -25,7 +25,7 @@ from dmtl.results._model.flagged import describe_flagged
 from dmtl.results._model.summarise import cover_all_tasks, summarise
 from dmtl.results._model.summary import FitSummary
 from dmtl.results._model.summary_display import format_summary
-from dmtl.results._model.trained import Trained, choice_of
+from dmtl.results._model.trained import Trained, choice_of, get_file_notes
 from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend, minimises
 from dmtl.runtime.evaluation import Evaluation
@@ -138,7 +138,10 @@ def fit_new_tasks(run: str, data: str, column: str | None, out: str | None, over
     """Write a model for each new task in ``data`` into ``out``, from the population of the finished ``run``."""
     if not out:
         raise ConfigError("fit --from needs a folder for the new models. Add --out DIR.")
-    models, notes = adapt_to_rows(choice_of(Trained(Path(run))).models, data, column=column)
+    finished = Trained(Path(run))
+    for note in get_file_notes(finished):
+        say(note, warning=True)
+    models, notes = adapt_to_rows(choice_of(finished).models, data, column=column)
     write_adapted(Path(out).expanduser(), models, overwrite)
     if not quiet:
         for note in notes:

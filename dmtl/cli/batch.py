@@ -27,16 +27,16 @@ from dmtl._inputs.advice import entry_point
 from dmtl.cli._console import plural, say
 from dmtl.cli._schedulers import SCHEDULERS, Job, Scheduler, seconds
 from dmtl.cli._time_limit import RANK, run_until_stopped
-from dmtl.cli.options import reader
+from dmtl.cli.options import confirm_code_in, reader
 from dmtl.cli.study import count_runs, study_of
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.partition import MoreTasksError
+from dmtl.experiment._stored_code import names_code
 from dmtl.experiment.config import Config, load, to_toml
 from dmtl.experiment.plan import plan
 from dmtl.network.conditions import ANY_TIME
 from dmtl.results._submission import EXPERIMENT, check_experiment, hash_experiment
 from dmtl.results.folder import run_folder, writing
-from dmtl.results.signature import names_code
 from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, check
 
 __all__ = ["print_script"]
@@ -299,6 +299,7 @@ def _script_of_study(
     if not jobs:
         arguments += ["--jobs", str(job.threads)]
     if names_code(repr(study)) and not given["trust_code"]:
+        confirm_code_in(study.fixed, study.over)
         arguments.append("--trust-code")
     about = [
         f"# {plural(runs, 'run')} of a study in {plural(parts, 'part')}. What is done stays: after a time limit or a "

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
@@ -13,7 +13,7 @@ from dmtl.experiment.options import OPTIONS, experiment
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Sectioned", "batch", "check_code", "experiment", "files_with_code", "reader"]
+__all__ = ["Sectioned", "batch", "check_code", "confirm_code_in", "experiment", "reader"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -165,14 +165,12 @@ def reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
             from dmtl.results.checkpoints import saved_settings
 
             stored = {**saved_settings(Path(resume)), "out": resume}
+        if path or resume or "start_from" in given or "assignments" in given:
+            typed = [value for key, value in given.items() if key not in ("config", "assignments")]
+            texts = [str(value) for value in (*typed, *given.get("assignments", ()))]
+            check_code([Path(path)] if path else [], texts, granted, Path(resume, "config.toml") if resume else None)
         raw = gathered({key: value for key, value in given.items() if key not in SHORTHANDS}, stored)
         raw = expand_shorthands(raw, given)
-        files = [Path(file) for file in (path, resume and f"{resume}/config.toml") if file]
-        if (first := raw.get("start_from")) and isinstance(first, str):
-            files += files_with_code(first)
-        if files:
-            typed = [value for key, value in given.items() if key not in ("config", "assignments")]
-            check_code(files, [str(value) for value in (*typed, *given.get("assignments", ()))], granted)
         if resume and (experiment := get_submitted_experiment()):
             check_experiment(Path(resume), experiment)
         return raw
@@ -180,24 +178,27 @@ def reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
     return read
 
 
-def files_with_code(run: str) -> list[Path]:
-    """Return the settings of a finished run if they name code, which reading its models may run."""
-    from contextlib import suppress
-    from pathlib import Path
-
-    from dmtl._inputs.files import read_text
-    from dmtl.results.signature import names_code
-
-    file = Path(run, "config.toml").expanduser()
-    with suppress(OSError, ValueError):
-        return [file] if names_code(read_text(file)) else []
-    return []
-
-
-def check_code(files: list[Path], typed: list[str], granted: bool) -> None:
-    """Ask for the user's consent to code that these files name, until the command has ended."""
+def check_code(files: list[Path], typed: list[str], granted: bool, resumed: Path | None = None) -> None:
+    """Ask for the user's consent to code that these files or any stored run name, until the command has ended."""
     from dmtl.cli._trust import Trust
-    from dmtl.experiment.user_code import checked
+    from dmtl.experiment._stored_code import asking_for_consent
+    from dmtl.places import checked
 
     if context := click.get_current_context(silent=True):
-        context.with_resource(checked(Trust(files, typed, granted, bool(context.params.get("quiet")))))
+        trust = Trust(files, typed, granted, bool(context.params.get("quiet")), resumed)
+        context.with_resource(checked(trust))
+        context.with_resource(asking_for_consent(trust.ask))
+
+
+def confirm_code_in(*settings: Mapping[str, Any]) -> bool:
+    """Ask now for consent to the code in some settings, after ``check_code``, and return whether there is any.
+
+    A command does so before it gives ``--trust-code`` to other processes, which have no terminal to ask on.
+    """
+    from dmtl.experiment._stored_code import list_import_paths
+    from dmtl.places import run_checks
+
+    import_paths = [import_path for part in settings for import_path in list_import_paths(part)]
+    for import_path in import_paths:
+        run_checks(import_path)
+    return bool(import_paths)

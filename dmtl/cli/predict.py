@@ -35,7 +35,7 @@ from dmtl.results._model.new_rows import (
     rows_of,
     with_offset,
 )
-from dmtl.results._model.trained import Trained, bound_rows, check_interval, choice_of, predict_rows
+from dmtl.results._model.trained import Trained, bound_rows, check_interval, choice_of, get_file_notes, predict_rows
 from dmtl.results.folder import writing
 
 __all__ = ["print_predictions"]
@@ -62,6 +62,8 @@ def print_predictions(
     Raises ResultsError for a folder without models, and ConfigError for data that do not fit to them.
     """
     run = Trained(Path(folder))
+    for note in get_file_notes(run):
+        say(note, warning=True)
     source = make("data", {"encoding": encoding} | file_spec(data))
     check_interval(run, interval, conformal)
     schema = run.facts.schema

@@ -127,14 +127,18 @@ class Console(Observer):
             say(describe_last_steps(progress))
 
 
-def start(settings: Settings, quiet: bool = False, resume: str = "", suggest: Callable[[], str] = str) -> int:
+def start(
+    settings: Settings, quiet: bool = False, resume: str = "", suggest: Callable[[], str] = str, is_forced: bool = False
+) -> int:
     """Run what ``settings`` returns and return the exit code; messages go to standard error.
 
     ``resume`` is the folder of the run to resume, empty for a new one. Raises DmtlError where this process runs alone;
     among several, one prints the errors before round 0 of all that have the same, followed by what ``suggest`` returns.
+    The command ``is_forced`` if it has ``--force`` itself.
     """
     keep_pages()  # It comes first, because it concerns later allocations only.
-    raw, settings = _read_once(settings)
+    read_settings = settings
+    raw, settings = _read_once(read_settings)
     default_method = "algorithm" not in raw
     backend: Connected
     if RANK_ASSIGNMENT in os.environ:
@@ -151,10 +155,22 @@ def start(settings: Settings, quiet: bool = False, resume: str = "", suggest: Ca
 
             plan = plan_for_runner(load(settings()))
             processes = processes_for(plan)
-            return _run(plan, Forked(processes) if processes > 1 else Local(), quiet, resume, default_method)
+            return _run(plan, Forked(processes) if processes > 1 else Local(), quiet, resume, default_method, is_forced)
         backend = MpiBackend(True, raw)
+    if resume:
+        from dmtl.runtime._empty_hosts import SharedSettings  # A new run need not load it.
+
+        shared = SharedSettings(Path(resume), backend, is_forced)
+        is_forced = shared.is_forced
+        if shared.is_needed:
+            default_method = False
+
+            def settings() -> Mapping[str, Any]:
+                shared.write()
+                return read_settings()
+
     try:
-        code = _run(backend.plan_together(lambda: load(settings())), backend, quiet, resume, default_method)
+        code = _run(backend.plan_together(lambda: load(settings())), backend, quiet, resume, default_method, is_forced)
     except AgreedError as error:
         if str(error):
             say(f"error: {error}{suggest() if isinstance(backend, MpiBackend) else ''}")
@@ -177,10 +193,10 @@ def _read_once(settings: Settings) -> tuple[Mapping[str, Any], Settings]:
     return raw, lambda: raw
 
 
-def _run(plan: Plan, backend: Backend, quiet: bool, resume: str, default_method: bool) -> int:
+def _run(plan: Plan, backend: Backend, quiet: bool, resume: str, default_method: bool, is_forced: bool) -> int:
     if isinstance(backend, MpiBackend) or not isinstance(backend, Connected):  # Sites share no disk to choose by.
         plan = with_new_folder(plan, backend.gather)
-    files = RunFiles(plan, Path(resume) if resume else None)
+    files = RunFiles(plan, Path(resume) if resume else None, is_forced=is_forced)
     console = Console(plan, backend, quiet, default_method)
     outcome = Runner(plan, backend, [console], files=files, signals=True, progress=not quiet).run(judge=False)
     if backend.first and backend.closes and not outcome.stopped:

@@ -17,7 +17,8 @@ from dmtl._inputs.files import open_regular
 from dmtl._inputs.text import visible
 from dmtl.cli._columns import Column, in_lines, tables
 from dmtl.experiment.config import OPEN_END
-from dmtl.results.files import LARGEST_EVENTS, LONGEST_LINE, list_events, owner, parse_event, read_config, run_size
+from dmtl.formats._run_files import LARGEST_EVENTS, LONGEST_LINE
+from dmtl.results.files import open_run, owner, parse_event, read_config, run_size
 from dmtl.results.report.formatting import console, fold_to_terminal, number
 from dmtl.results.report.metrics import METRICS
 
@@ -101,14 +102,21 @@ class _Progress:
     changed: float = 0.0
     """time of its last event"""
 
-    def add(self, line: bytes, changed: float) -> None:
+    source: Path | None = None
+    """the file with its last start"""
+
+    def add(self, line: bytes, path: Path, changed: float) -> None:
         value = parse_event(line)
         if value is None:  # The line was interrupted.
             return
         event = value["event"]
+        # A rank that has resumed on another host has its earlier events in another file.
+        if path != self.source and (value.get("time") or changed) < (self.start.get("time") or 0):
+            return
         self.changed = value.get("time") or changed
         if event == "start":
             self.start = value
+            self.source = path
             self.state = "running"
         elif event == "round":
             self.last = value
@@ -125,16 +133,21 @@ class Watcher:
         self.config: dict[str, Any] = {}
         self._tails: dict[Path, _Tail] = {}
         self._ranks: dict[int, _Progress] = {}
+        self._outdated: set[int] = set()
+        self.warnings: list[str] = []
 
     def look(self) -> list[RankState]:
         """Return the present state of all ranks, ascending; an empty list before the first event.
 
         Raises ResultsError if there is no such folder.
         """
-        files = list_events(self.folder)
+        chosen = open_run(self.folder)
+        files = chosen.events
         if not self._tails.keys() <= files.keys():  # Another run has begun here.
             self._tails = {}
             self._ranks = {}
+            self.config = {}
+        has_new_start = False
         for path, rank in files.items():
             tail = self._tails.setdefault(path, _Tail(path, rank))
             lines, replaced = tail.look()
@@ -144,7 +157,11 @@ class Watcher:
             for line in lines:
                 whose = owner(line) if rank < 0 else rank
                 if whose >= 0:
-                    self._ranks.setdefault(whose, _Progress()).add(line, changed)
+                    self._ranks.setdefault(whose, _Progress()).add(line, path, changed)
+                    has_new_start |= b'"event": "start"' in line
+        if has_new_start:  # These read whole files.
+            self._outdated = set(chosen.outdated_ranks)
+            self.warnings = chosen.describe_other_runs()
         if not files:
             return []
         self.config = self.config or read_config(self.folder)
@@ -153,7 +170,7 @@ class Watcher:
 
     def _state(self, rank: int, furthest: int) -> RankState:
         progress = self._ranks.get(rank)
-        if progress is None or not progress.start:
+        if progress is None or not progress.start or rank in self._outdated:
             return RankState(rank, f"rank {rank}", False, -1, nan, nan, None, 0, nan, "waiting")
         last = progress.last
         reached = _round(last)
@@ -268,7 +285,8 @@ def _render(watcher: Watcher, states: Sequence[RankState], most: int) -> Group |
     columns = [Column(head, list(column), head in ("task", "state")) for head, column in zip(heads, cells, strict=True)]
     colours = {"failed": "red", "late": "yellow", "ended": "green"}
     styles = [colours.get(one.state, "") for one in selected]
-    return Group(*tables(columns, most, 1, styles), fold_to_terminal(_caption(watcher, states, len(selected)), "  "))
+    captions = [_caption(watcher, states, len(selected)), *watcher.warnings]
+    return Group(*tables(columns, most, 1, styles), *(fold_to_terminal(caption, "  ") for caption in captions))
 
 
 def _cells(watcher: Watcher, one: RankState, byzantine: set[int]) -> list[str]:

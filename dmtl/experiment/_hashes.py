@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from dmtl.experiment.config import Config, identity
+from dmtl.experiment.config import Config, identity, load
 from dmtl.experiment.user_code import files
 
-__all__ = ["hash_inputs", "hash_job", "hash_run"]
+__all__ = ["hash_inputs", "hash_job", "hash_run", "hash_stored_run"]
 
 
 def hash_inputs(config: Config, graph: str, rows: str) -> str:
@@ -32,6 +32,12 @@ def hash_run(config: Config, ranks: int, inputs_hash: str) -> str:
     """Hash everything that affects a node's state. A resumed run may change its length and evaluation interval."""
     settings = {**identity(config), "rounds": 0, "eval_every": 0, "ranks": ranks}
     return _hash_settings(settings, inputs_hash)
+
+
+def hash_stored_run(settings: Mapping[str, Any], inputs_hash: str) -> str:
+    """Return ``hash_run`` for the settings in a run folder, without reading data or importing code."""
+    config = load(settings)
+    return hash_run(config, config.ranks, inputs_hash)
 
 
 def hash_job(config: Config, inputs_hash: str) -> str:

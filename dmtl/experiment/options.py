@@ -209,7 +209,11 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "to withstand follows from --byzantine, unless you give b or f, as in krum:f=2. "
             "Default: the plain average, unless the method has a screen of its own.",
         ),
-        click.option("--force/--no-force", default=None, help="Run a screen beyond its guarantees, with a warning."),
+        click.option(
+            "--force/--no-force",
+            default=None,
+            help="Run a screen beyond its guarantees, with a warning. With --resume, go on without lost states.",
+        ),
         click.option("--baseline/--no-baseline", default=None, help="Compare with learning alone. Default: yes."),
         click.option(
             "--twin/--no-twin",

@@ -128,7 +128,7 @@ def named(kind: str, path: str) -> str:
 
 def find(kind: str, name: str) -> Any:
     """Import a component: a frozen dataclass whose fields are its settings, or a function for mixing weights."""
-    if is_place(name):
+    if is_place(name) or (":" in name and kind in ("task", "features")):  # A stored model may name __main__:Loss.
         return import_component(kind, name)
     path = where(kind, name)
     module, _, attribute = path.partition(":")

@@ -23,7 +23,7 @@ import re
 from collections.abc import Mapping, Sequence
 from math import prod
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import msgspec
 import numpy as np
@@ -33,15 +33,28 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data._auto_features import is_dictionary, make_dictionary
 from dmtl.data._dictionary import GRID, Dictionary
 from dmtl.data.tables.schema import Schema
+from dmtl.experiment._stored_code import admit_stored_code, is_own_code, list_import_paths
 from dmtl.experiment._stored_inference import OwnPosterior, Population, read_own, read_population
-from dmtl.formats.host_files import Place, members
+from dmtl.experiment.specs import make
+from dmtl.formats._run_files import ChosenFiles, choose_files
+from dmtl.formats.host_files import Place
 from dmtl.formats.numbers import NewerFormatError, checked
 from dmtl.formats.settings import completed
 
 if TYPE_CHECKING:
     from dmtl.data._images.pixels import ImageFormat
 
-__all__ = ["Facts", "Model", "completed_model", "get_image_format", "read_model", "read_models", "unpacked_model"]
+__all__ = [
+    "Facts",
+    "Model",
+    "completed_model",
+    "get_image_format",
+    "make_component",
+    "mark_own_code",
+    "read_model",
+    "read_models",
+    "unpacked_model",
+]
 
 MODELS_OF_FORMAT_1 = "dmtl.legacy.models:model_files"
 """Makes the model files that format 1 lacks. It plans that run, so it is found by its name, as a component is."""
@@ -130,6 +143,8 @@ class Model(NamedTuple):
     """(2, p) the mean of each feature in the task's rows, and its deviation there or else the larger ``deviation``"""
     count_limits: Mat | None = None
     """(k, 3 + q) the packed ``CountLimit`` of each model, for q mapped features; None: counts are not limited"""
+    origin: Path | None = None
+    """the configuration of its stored run, if the model names code that has yet to pass ``admit_stored_code``"""
 
     @property
     def dictionary(self) -> Dictionary | None:
@@ -151,15 +166,34 @@ def get_image_format(facts: Facts) -> ImageFormat | None:
     return ImageFormat(facts.columns, shape, facts.pixel_range or 1, facts.pixel_bounds)
 
 
-def read_models(folder: Path, rank: int | None = None) -> dict[str, Model]:
+def make_component(model: Model, kind: Literal["task", "features"]) -> Any:
+    """Create the settings of a model's loss, or its feature map. Raises ConfigError for code that lacks consent."""
+    if model.origin:
+        for import_path in _list_code(model):
+            admit_stored_code(import_path, model.origin, is_of_model=True)
+    return make(kind, model.facts.task if kind == "task" else model.facts.mapping or {})
+
+
+def mark_own_code(model: Model) -> Model:
+    """Return a model that needs no folder to prove that its code is the user's own, or else the same model."""
+    origin = model.origin
+    is_own = origin and all(is_own_code(import_path, origin, is_of_model=True) for import_path in _list_code(model))
+    return model._replace(origin=None) if is_own else model
+
+
+def _list_code(model: Model) -> list[str]:
+    return list_import_paths({"task": model.facts.task, "features": model.facts.mapping})
+
+
+def read_models(folder: Path, rank: int | None = None, files: ChosenFiles | None = None) -> dict[str, Model]:
     """Return the models of a run by the names of their tasks, in the order of the ranks; or that of one ``rank``.
 
-    Raises ResultsError if there are none, or if one is damaged.
+    The ``files`` of the folder are chosen unless they are given. Raises ResultsError if there are none, or if one
+    is damaged.
     """
     root = folder.expanduser()
-    names = ((re.fullmatch(r"rank-(\d{4,9})\.safetensors", name), at) for name, at in members(root).items())
-    files = {int(name[1]): at for name, at in names if name and rank in (None, int(name[1]))}
-    models = {number: read_model(at) for number, at in sorted(files.items())}
+    files = files or choose_files(root)
+    models = {number: read_model(place) for number, place in files.models.items() if rank in (None, number)}
     if not models:
         from pkgutil import resolve_name
 
@@ -168,9 +202,14 @@ def read_models(folder: Path, rank: int | None = None) -> dict[str, Model]:
     by_task: dict[str, Model] = {}
     for number, model in models.items():
         label = model.facts.label
-        by_task[label if label not in by_task else f"{label} ({number})"] = model
+        origin = root.absolute() / "config.toml" if _list_code(model) else None
+        by_task[label if label not in by_task else f"{label} ({number})"] = model._replace(origin=origin)
     if not by_task:
-        raise ResultsError(f"{folder} has no trained models. Give the folder of a run that has ended.")
+        reasons = files.describe_outdated_models() or files.describe_other_runs()
+        raise ResultsError(
+            f"{folder} has no trained models. Give the folder of a run that has ended."
+            + "".join(f" Note that {reason}" for reason in reasons)
+        )
     return by_task
 
 

@@ -19,7 +19,8 @@ break of its own, and a member that does not end where the next one begins is sk
 header. What the other ranks have written is never lost.
 
 The number in the names is that of the run's first start in the folder. A run that overwrites another one has other
-names, so no rank can delete what a faster one has already written, and a reader takes the latest run only.
+names, so no rank can delete what a faster one has already written. Runs in different folders may have the same number,
+so first events and members also have a ``Stamp``, by which ``choose_files`` tells them apart.
 
 In folders of format 1 each rank has files of its own, with the names that members have now. They are read in
 the same way, and ``dmtl unpack`` makes them.
@@ -36,22 +37,18 @@ from contextlib import suppress
 from functools import cache, lru_cache
 from hashlib import sha256
 from itertools import islice
-from mmap import ACCESS_READ, mmap
 from pathlib import Path
 from time import time
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
-from dmtl._inputs.files import open_regular
-from dmtl.core.errors import ResultsError
+from dmtl.formats._archives import BLOCK, LARGEST, Place, Stamp, list_folder, list_members, parse_name
+from dmtl.formats._run_files import choose_files
 from dmtl.formats.durable import sync, sync_path
 
-__all__ = ["HostFiles", "Place", "event_files", "host", "last_run", "members", "remove_old"]
+__all__ = ["LARGEST", "HostFiles", "Place", "Stamp", "host", "last_run", "members", "remove_old"]
 
-_BLOCK = 512
-"""bytes to which a member of a tar archive is filled up"""
-_MAGIC, _MAGIC_AT = b"ustar", 257
 _NAME_BYTES, _CHECKSUM = 100, slice(148, 154)
 _BATCH, _PARTS = 2**18, 512
 """bytes and parts from which records are written; one call takes up to 1,024 parts"""
@@ -59,34 +56,7 @@ _LINES = 128
 """events that are formatted by one call"""
 SHARED = 2**30
 """bytes of a member in an archive of several ranks"""
-LARGEST = 2**40
-"""bytes of an archive"""
 _ENCODER = msgspec.json.Encoder(enc_hook=lambda array: array.tolist())
-_NAME = re.compile(r"(?P<host>[^.]+)\.(?P<run>\d{1,9})(?P<round>\.\d{6,12})?\.(?P<kind>jsonl|tar)")
-
-
-class Place(NamedTuple):
-    """Where a member is."""
-
-    path: Path
-    start: int = -1
-    """place of its first byte; -1: it is the whole file"""
-    size: int = 0
-    written: int = 0
-    """when, in seconds since 1970; 0: unknown"""
-
-    def read(self, most: int = LARGEST) -> bytes:
-        """Return its content; raise OSError if it cannot be read, or has more than ``most`` bytes."""
-        with open_regular(self.path, most if self.start < 0 else LARGEST) as file:
-            if self.start < 0:
-                return file.read()
-            if self.size > most:
-                raise OSError(f"it has more than {most} bytes")
-            file.seek(self.start)
-            return file.read(self.size)
-
-    def __str__(self) -> str:
-        return str(self.path)
 
 
 @cache
@@ -103,9 +73,10 @@ def host() -> str:
 class HostFiles:
     """The files of this host for one run, as one process writes them."""
 
-    def __init__(self, folder: Path, run: int, mode: int = 0o666) -> None:
+    def __init__(self, folder: Path, run: int, mode: int = 0o666, stamp: Stamp | None = None) -> None:
         """``run`` is the number of the run's first start; new files have the permissions of ``mode`` at most."""
         self._mode = mode
+        self._stamp = str(stamp or "")
         self.folder, self.run = folder, run
         self._open: dict[str, int] = {}
         self._unsynced: set[str] = set()
@@ -117,7 +88,11 @@ class HostFiles:
     def log_all(self, events: Iterable[tuple[int, Mapping[str, Any]]]) -> None:
         """Append events, each with its rank."""
         now, name = round(time(), 3), f"{host()}.{self.run}.jsonl"
-        whole = ({"rank": rank, **event, "time": now} for rank, event in events)
+        plain = {"time": now}
+        stamped = {"stamp": self._stamp, **plain} if self._stamp else plain
+        whole = (
+            {"rank": rank, **event, **(stamped if event.get("event") == "start" else plain)} for rank, event in events
+        )
         self._append_all((name, (_lines(batch),)) for batch in iter(lambda: list(islice(whole, _LINES)), []))
 
     def add(self, name: str, content: bytes, round: int | None = None) -> None:
@@ -131,7 +106,7 @@ class HostFiles:
         self._append_all(
             (
                 shared if len(content) <= SHARED else f"{host()}-{_owner(name)}{end}",
-                (_head(name, len(content), now), content, bytes(-len(content) % _BLOCK)),
+                (_head(name, len(content), now, self._stamp), content, bytes(-len(content) % BLOCK)),
             )
             for name, content in members
         )
@@ -154,13 +129,14 @@ class HostFiles:
         """
         archives = dict[Path, int]()
         for path in self.folder.glob(f"{host()}*.{self.run}.*.tar"):
-            match = _NAME.fullmatch(path.name)
-            if match and match["round"] and re.fullmatch(r"(-rank-\d+)?", match["host"].removeprefix(host())):
-                archives[path] = int(match["round"][1:])
+            name = parse_name(path.name)
+            if name and name.round is not None and re.fullmatch(r"(-rank-\d+)?", name.host.removeprefix(host())):
+                archives[path] = name.round
         unwanted = set(wanted(sorted(set(archives.values()))))
         for old in sorted((path for path in archives if archives[path] in unwanted), key=archives.__getitem__):
             later = [path for path, round in archives.items() if round > archives[old]]
-            if {_owner(name) for path in later for name in _members(path)}.issuperset(map(_owner, _members(old))):
+            owners = {_owner(member) for path in later for member in list_members(path)}
+            if owners.issuperset(map(_owner, list_members(old))):
                 # Other ranks have written there too, and may not have waited for the disk yet.
                 for path in (*later, self.folder):
                     sync_path(path)
@@ -225,121 +201,44 @@ def _owner(member: str) -> str:
     return member.partition(".")[0]
 
 
-def _head(name: str, size: int, when: int) -> bytes:
+def _head(name: str, size: int, when: int, stamp: str) -> bytes:
     """Return the header of a member; ``tarfile`` takes ten times as long, and most differ in the name alone."""
     text = name.encode()
     if len(text) > _NAME_BYTES:
-        return _make_head(name, size, when)
-    blank, checksum = _blank_head(size, when)
+        return _make_head(name, size, when, stamp)
+    blank, checksum = _blank_head(size, when, stamp)
     return b"%b%b%06o%b" % (text, blank[len(text) : _CHECKSUM.start], checksum + sum(text), blank[_CHECKSUM.stop :])
 
 
 @lru_cache(maxsize=64)
-def _blank_head(size: int, when: int) -> tuple[bytes, int]:
+def _blank_head(size: int, when: int, stamp: str) -> tuple[bytes, int]:
     """Return the header of a member without a name, and its checksum: the sum of its bytes."""
-    blank = _make_head("", size, when)
+    blank = _make_head("", size, when, stamp)
     return blank, int(blank[_CHECKSUM], 8)
 
 
-def _make_head(name: str, size: int, when: int) -> bytes:
+def _make_head(name: str, size: int, when: int, stamp: str) -> bytes:
     header = tarfile.TarInfo(name)
     header.size, header.mtime = size, when
+    header.uname = stamp
     return header.tobuf(tarfile.GNU_FORMAT)
 
 
 def last_run(folder: Path) -> int:
-    """Return the number of the latest run with files in a folder; 0 if there is none."""
-    return max((int(match["run"]) for match, _ in _files(folder)), default=0)
+    """Return the highest number of a run with files in a folder, which a new run has to exceed; 0 if there is none."""
+    return max((name.run for path in list_folder(folder) if (name := parse_name(path.name))), default=0)
 
 
-def event_files(folder: Path) -> list[Path]:
-    """Return the files with events of the latest run."""
-    return [path for match, path in _latest(folder) if match["kind"] == "jsonl"]
-
-
-def members(folder: Path) -> dict[str, Place]:
-    """Return all members of the latest run by name, and the files of single ranks; the newest of a name counts."""
-    by_name = {path.name: Place(path) for path in folder.glob("rank-*") if path.suffix in (".npz", ".safetensors")}
-    for match, path in _latest(folder):
-        if match["kind"] == "tar":
-            new = _members(path).items()
-            by_name |= {name: at for name, at in new if name not in by_name or at.written >= by_name[name].written}
-    return by_name
+def members(folder: Path) -> Mapping[str, Place]:
+    """Return the states and models of all starts of the folder's run, by name; see ``choose_files``."""
+    return choose_files(folder).members
 
 
 def remove_old(folder: Path, run: int) -> None:
     """Delete the files of the runs before ``run``, and those of single ranks and processes; 0: none."""
     if not run:
         return
-    old = [path for match, path in _files(folder) if int(match["run"]) < run]
+    old = [path for path in list_folder(folder) if (name := parse_name(path.name)) and name.run < run]
     records = [path for path in folder.glob("fit-*.json") if re.fullmatch(r"fit-\d{4,5}", path.stem)]
     for path in (*old, *folder.glob("rank-*"), *folder.glob(".rank-*"), *records):
         path.unlink(missing_ok=True)
-
-
-def _files(folder: Path) -> list[tuple[re.Match[str], Path]]:
-    """Return the files of all hosts with the parts of their names."""
-    try:
-        paths = sorted(folder.iterdir())
-    except OSError as error:
-        raise ResultsError(f"{folder}: {error.strerror or error}. Give the folder of a run.") from None
-    return [(match, path) for path in paths if (match := _NAME.fullmatch(path.name))]
-
-
-def _latest(folder: Path) -> list[tuple[re.Match[str], Path]]:
-    files = _files(folder)
-    last = max((int(match["run"]) for match, _ in files), default=0)
-    return [(match, path) for match, path in files if int(match["run"]) == last]
-
-
-def _members(path: Path) -> Mapping[str, Place]:
-    """Return the complete members of an archive."""
-    try:
-        status = path.stat()
-    except OSError:
-        return {}
-    return _archive(path, status.st_size, status.st_mtime_ns)
-
-
-@lru_cache(maxsize=16)
-def _archive(path: Path, size: int, changed: int) -> Mapping[str, Place]:
-    """Return the complete members of an archive, which may hold anything; ``size`` and ``changed`` are its state."""
-    by_name: dict[str, Place] = {}
-    if size < _BLOCK:
-        return by_name
-    try:
-        with open_regular(path, LARGEST) as file, mmap(file.fileno(), 0, access=ACCESS_READ) as content:
-            at = 0 if _header(content, 0) else _next_header(content, 0)
-            while at >= 0:
-                header = _header(content, at)
-                assert header is not None
-                start = at + _BLOCK
-                end = start + header.size + -header.size % _BLOCK
-                at = end if _header(content, end) else _next_header(content, start)
-                # A member that was cut off reaches into the next one, or beyond the end.
-                if header.isreg() and end <= (at if at >= 0 else len(content)):
-                    by_name[header.name] = Place(path, start, header.size, int(header.mtime))
-    except (OSError, ValueError):
-        pass
-    return by_name
-
-
-def _next_header(content: mmap, start: int) -> int:
-    """Return the place of the first header from ``start`` on; -1 if there is none."""
-    at = start
-    while (at := content.find(_MAGIC, at + _MAGIC_AT) - _MAGIC_AT) >= start:
-        if _header(content, at):
-            return at
-        at += 1
-    return -1
-
-
-def _header(content: mmap, at: int) -> tarfile.TarInfo | None:
-    """Return the header at a place; None if there is none."""
-    if not 0 <= at <= len(content) - _BLOCK or content[at + _MAGIC_AT : at + _MAGIC_AT + 5] != _MAGIC:
-        return None
-    try:
-        header = tarfile.TarInfo.frombuf(content[at : at + _BLOCK], "utf-8", "replace")
-    except tarfile.HeaderError:
-        return None
-    return header if header.size >= 0 else None

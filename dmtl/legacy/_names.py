@@ -35,6 +35,7 @@ FORMER_NAMES = {
     },
     "core._component": {"Piece": "Component"},
     "data": {"PIECES": "COMPONENTS"},
+    "experiment._stored_code": {"signed": "sign"},
     "experiment.nodes": {"Network": "NodeFactory"},
     "experiment.settings": {"PIECES": "SPEC_KEYS", "piece": "to_spec"},
     "experiment.specs": {"PIECES": "NESTED_KINDS"},
@@ -139,7 +140,6 @@ FORMER_NAMES = {
     "results.report.limits": {"limited": "limit_resources"},
     "results.report.summary": {"Summary": "RunReport"},
     "results.report.trust_matrices": {"ordered": "order_ranks"},
-    "results.signature": {"signed": "sign"},
     "runtime._node_batches": {
         "started": "start_nodes",
         "Stack": "NodeBatch",

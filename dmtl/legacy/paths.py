@@ -175,6 +175,7 @@ MOVED = {
     "peer.meetings": "peer._exchange.scheduler",
     "peer.turns": "peer._exchange.backend",
     **_gather("experiment", "formats", "host_files"),
+    "results.signature": "experiment._stored_code",
     "experiment.ahead": "experiment._caches",
     "experiment.network": "experiment.nodes",
     **_gather("runtime", "api", "estimators"),

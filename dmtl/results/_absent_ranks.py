@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from dmtl._inputs.text import list_some
+from dmtl.formats._run_files import COPY_ADVICE
 from dmtl.results.files import Log, list_ranks, read_config, run_size
 
 __all__ = ["COPY_ADVICE", "describe_absent_ranks", "find_absent_ranks"]
-
-COPY_ADVICE = "copy the files of all hosts into one folder"
-_START_NUMBER = re.compile(rb'"start_number": (\d{1,9})')
 
 
 def find_absent_ranks(folder: Path, logs: Mapping[int, Log] | None = None) -> list[int]:
@@ -26,10 +23,8 @@ def find_absent_ranks(folder: Path, logs: Mapping[int, Log] | None = None) -> li
     if not config:
         return []
     logs = list_ranks(folder) if logs is None else logs
-    numbers = {rank: max(map(int, _START_NUMBER.findall(b"".join(log.lines))), default=0) for rank, log in logs.items()}
-    latest = max(numbers.values(), default=0)
     starting = run_size(config, logs) - str(config.get("join", "")).count(ANY_TIME)
-    return [rank for rank in range(starting) if numbers.get(rank) != latest]
+    return [rank for rank in range(starting) if rank not in logs]
 
 
 def describe_absent_ranks(ranks: Sequence[int]) -> str:

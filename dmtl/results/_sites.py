@@ -13,9 +13,8 @@ import msgspec
 from dmtl._inputs.kinds import Kind, find_kind
 from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ResultsError
-from dmtl.formats.host_files import last_run
-from dmtl.results.checkpoints import loss_marker
-from dmtl.results.files import Log, list_ranks, read_events
+from dmtl.formats._run_files import choose_files
+from dmtl.results.files import Log, list_ranks, read_events, read_logs
 
 __all__ = [
     "Gap",
@@ -98,9 +97,10 @@ def site_warnings(folder: Path, with_dead: bool = True) -> list[str]:
     try:
         markers = (re.fullmatch(r"\.rank-(\d{4,9})\.unwritten", path.name) for path in folder.glob(".rank-*"))
         unwritten = {int(marker[1]) for marker in markers if marker}
-        if not (unwritten or (folder / loss_marker(last_run(folder))).exists()):
+        files = choose_files(folder)
+        if not (unwritten or files.has_lost_rank):
             return []
-        logs = list_ranks(folder)
+        logs = read_logs(files)
     except (OSError, ResultsError):
         return []
     sites = {rank: Site(rank) for rank in unwritten}

@@ -36,11 +36,12 @@ from dmtl.core.node import Node, NodeState
 from dmtl.experiment.config import Config, identity, load
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import describe, make
-from dmtl.formats.host_files import HostFiles, Place, members
+from dmtl.formats._run_files import choose_files, loss_marker
+from dmtl.formats.host_files import HostFiles, Place
 from dmtl.formats.settings import map_specs, numbered
 from dmtl.formats.table import FIRST_FORMAT_WITH_SHARED_ROWS, FORMAT
 from dmtl.network.weights import eccentricity
-from dmtl.results.files import first_start, list_ranks, read_arrays, read_config, read_events
+from dmtl.results.files import first_start, read_arrays, read_config, read_events, read_logs
 from dmtl.results.folder import run_folder, writing
 from dmtl.results.npz import npz_bytes
 
@@ -238,7 +239,7 @@ class Saved:
         """With an ``infix`` they are those whose names have it after the rank, such as the silent twin's."""
         self._folder = folder
         self._members: dict[int, list[Place]] = {}
-        for name, member in members(folder).items() if folder.is_dir() else ():
+        for name, member in choose_files(folder).members.items() if folder.is_dir() else ():
             if (match := _STATE.fullmatch(name)) and match[2] == infix:
                 self._members.setdefault(int(match[1]), []).append(member)
 
@@ -325,11 +326,6 @@ def _restore(node: Node, start: NodeState, saved: Checkpoint, round: int) -> Nod
     return state
 
 
-def loss_marker(run: int) -> str:
-    """Return the name of the empty file by which a folder says that this run has lost a rank."""
-    return f".lost.{run}"
-
-
 def resume_round(rounds: Sequence[Sequence[int]], since: int = 0) -> int:
     """Return the latest round that all ranks have saved; else the one that most have saved, else 0.
 
@@ -360,7 +356,7 @@ def _check_origin(folder: Path, node: Node, arrays: Mapping[str, Any], plan: Pla
         if plan and str(arrays.get("origin.run")) not in _identities(folder, plan):
             raise ResultsError("it is the state of another run. Bring back the file of this one, or start a new run.")
         return
-    log = list_ranks(folder).get(rank)
+    log = read_logs(choose_files(folder), with_outdated=True).get(rank)
     events = read_events(log)[0] if log else []
     losses = [event.get("loss") for event in events if event.get("round") == arrays.get("round") and "loss" in event]
     if losses and "model.x" in arrays and arrays["model.x"].shape == (node.task.dim,):
@@ -376,7 +372,7 @@ def _identities(folder: Path, plan: Plan) -> Iterator[str]:
     from dmtl.results.earlier.digests import has_data, run_identity_as_stored
 
     yield run_identity_as_stored(plan, settings, plan.exact_identity)
-    for log in list_ranks(folder).values():
+    for log in read_logs(choose_files(folder), with_outdated=True).values():
         for start in (event for event in read_events(log)[0] if event["event"] == "start"):
             if "run" in start:
                 yield start["run"]

@@ -11,7 +11,7 @@ from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
 from dmtl.experiment._rank_order import has_former_order
 from dmtl.experiment.termination import NOT_CONVERGED, describe_change, describe_unconverged, find_trend, measure_change
-from dmtl.formats.host_files import last_run, members
+from dmtl.formats._run_files import LARGEST_EVENTS, choose_files
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
 from dmtl.results._advice import advise_on_loss
@@ -21,8 +21,7 @@ from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES
 from dmtl.results._sites import has_ended, site_warnings
 from dmtl.results.baseline import better_baseline, learns_alone
-from dmtl.results.checkpoints import loss_marker
-from dmtl.results.files import LARGEST_EVENTS, first_start, list_events, owner, parse_event, read_settings
+from dmtl.results.files import first_start, owner, parse_event, read_settings
 from dmtl.results.report.formatting import name_metric, number
 from dmtl.results.report.metrics import METRICS, TEST_SETTINGS, describe_rise, get_test_setting
 from dmtl.results.report.reader import read_alone
@@ -208,9 +207,10 @@ def judge_losses(
 def _find_unfinished(folder: Path, ranks: int) -> set[int]:
     """Return the ranks without a final state, in a run that has lost one: their last evaluation is no result."""
     try:
-        if not (folder / loss_marker(last_run(folder))).exists():
+        files = choose_files(folder)
+        if not files.has_lost_rank:
             return set()
-        finished = members(folder)
+        finished = files.results
     except (OSError, ResultsError):
         return set()
     return {rank for rank in range(ranks) if f"rank-{rank:04d}.npz" not in finished}
@@ -305,7 +305,7 @@ def _read_honest(
     """Return the ``final`` evaluation of each honest rank ``until`` a round, or that of round 0; none on errors."""
     evaluations: dict[int, dict[str, Any]] = {}
     try:
-        for path, rank in list_events(folder).items():
+        for path, rank in choose_files(folder).events.items():
             for whose, line in _read_evaluations(path, rank, ranks, final, until).items():
                 # A rank that has resumed on another host has evaluations in several files.
                 is_latest = (line.get("time") or 0) >= (evaluations.get(whose, {}).get("time") or 0)

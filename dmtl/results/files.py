@@ -1,4 +1,4 @@
-"""The only reader of the files in a run folder, for report, watch and resume.
+"""The only reader of the files in a run folder, for report, watch and resume. ``choose_files`` says which they are.
 
 Somebody else may have made the folder, and a crash may have damaged it. So every file is checked before it is believed:
 it is a regular file of bounded size; its values have the types that are expected; an array takes no more memory than
@@ -26,31 +26,29 @@ from numpy.lib import format as npy
 
 from dmtl._inputs.files import open_regular, read_text
 from dmtl.core.errors import ResultsError
+from dmtl.formats._run_files import LARGEST_EVENTS, LONGEST_LINE, ChosenFiles, choose_files
 from dmtl.formats.events import upgraded_event
-from dmtl.formats.host_files import LARGEST, Place, event_files
+from dmtl.formats.host_files import LARGEST, Place
 from dmtl.formats.numbers import refuse_newer
 from dmtl.formats.settings import completed, format_of, numbered
 
 __all__ = [
     "Log",
     "first_start",
-    "list_events",
     "list_ranks",
+    "open_run",
     "owner",
     "parse_event",
     "read_arrays",
     "read_config",
     "read_events",
+    "read_logs",
     "read_settings",
     "run_size",
 ]
 
 MISSING = 10_000
 """ranks without a file beyond which a number of ranks is not believed"""
-LONGEST_LINE = 2**24
-"""bytes of one event"""
-LARGEST_EVENTS = 2**33
-"""bytes of the events of a host"""
 LARGEST_CONFIG = 2**20
 DEEPEST = 8
 """tables and lists inside each other in a configuration"""
@@ -163,10 +161,24 @@ class Log(NamedTuple):
     lines: list[bytes]
 
 
+def open_run(folder: Path) -> ChosenFiles:
+    """Return the files of the run in a folder; raise ResultsError if there is no such folder."""
+    if not folder.is_dir():
+        raise ResultsError(
+            f"{folder} is not a run folder. Give the folder that 'dmtl run' named, such as runs/NAME-HASH."
+        )
+    return choose_files(folder)
+
+
 def list_ranks(folder: Path) -> dict[int, Log]:
-    """Return the lines of each rank, ascending; raise ResultsError if there is no such folder."""
+    """Return the lines of each rank of the run's latest start, ascending; raise ResultsError without such a folder."""
+    return read_logs(open_run(folder))
+
+
+def read_logs(files: ChosenFiles, with_outdated: bool = False) -> dict[int, Log]:
+    """Return the lines of each rank, ascending. Outdated ranks have only lines from before the run last resumed."""
     logs = dict[int, Log]()
-    for path, whose in list_events(folder).items():
+    for path, whose in files.events.items():
         if whose >= 0:
             logs[whose] = Log(path, [])
         for line in _lines(path):
@@ -174,26 +186,13 @@ def list_ranks(folder: Path) -> dict[int, Log]:
             if rank not in logs:
                 logs[rank] = Log(path, [])
             logs[rank].lines.append(line)
-    return {rank: log for rank, log in sorted(logs.items()) if 0 <= rank < len(logs) + MISSING}
-
-
-def list_events(folder: Path) -> dict[Path, int]:
-    """Return the files with events, each with its rank: -1 for one of all ranks of a host.
-
-    Raises ResultsError if there is no such folder.
-    """
-    if not folder.is_dir():
-        raise ResultsError(
-            f"{folder} is not a run folder. Give the folder that 'dmtl run' named, such as runs/NAME-HASH."
-        )
-    names = ((path, re.fullmatch(r"rank-(\d{4,9})\.jsonl", path.name)) for path in sorted(folder.iterdir()))
-    single = {path: int(match[1]) for path, match in names if match}
-    return single | dict.fromkeys(event_files(folder), -1)
+    outdated = () if with_outdated else set(files.outdated_ranks)
+    return {rank: log for rank, log in sorted(logs.items()) if 0 <= rank < len(logs) + MISSING and rank not in outdated}
 
 
 def first_start(folder: Path) -> dict[str, Any]:
     """Return the first event with which a rank has started, and read no further; empty if there is none."""
-    events = (parse_event(line) for path in list_events(folder) for line in _lines(path))
+    events = (parse_event(line) for path in open_run(folder).events for line in _lines(path))
     return next((event for event in events if event and event["event"] == "start"), {})
 
 

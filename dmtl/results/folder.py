@@ -23,6 +23,7 @@ from dmtl import __version__
 from dmtl._inputs.advice import advise
 from dmtl._inputs.files import open_regular, open_to_write
 from dmtl.core.errors import ResultsError
+from dmtl.experiment._stored_code import sign
 from dmtl.experiment.config import Config, digest, load, to_toml, true_format
 from dmtl.experiment.plan import Plan
 from dmtl.formats.durable import make_folder, sync, sync_path
@@ -31,7 +32,6 @@ from dmtl.formats.settings import resumed
 from dmtl.formats.table import FORMAT
 from dmtl.results._submission import EXPERIMENT
 from dmtl.results.files import read_config
-from dmtl.results.signature import sign
 
 __all__ = [
     "CONTACTS",

@@ -6,8 +6,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from dmtl.core.errors import ResultsError
-from dmtl.formats.host_files import members
-from dmtl.results.files import list_ranks
+from dmtl.results.files import open_run, read_logs
 from dmtl.results.folder import writing
 
 __all__ = ["unpack"]
@@ -18,7 +17,8 @@ def unpack(folder: Path, out: Path, ranks: Collection[int] = ()) -> list[Path]:
 
     Raises ResultsError if there is no such run or rank.
     """
-    logs = list_ranks(folder)
+    files = open_run(folder)
+    logs = read_logs(files, with_outdated=True)
     written = []
     if not logs:
         raise ResultsError(f"{folder} has no events of any rank. Give the folder of a run that has begun.")
@@ -30,7 +30,7 @@ def unpack(folder: Path, out: Path, ranks: Collection[int] = ()) -> list[Path]:
         for name, rank in wanted.items():
             written.append(out / f"{name}.jsonl")
             written[-1].write_bytes(b"".join(logs[rank].lines))
-        for name, member in members(folder).items():
+        for name, member in files.members.items():
             if name.partition(".")[0] in wanted:
                 written.append(out / name)
                 written[-1].write_bytes(member.read())

@@ -6,7 +6,8 @@ A process resumes from its own folder, which on a local disk has the ranks that 
 round from which the job resumes, all processes report what their folders have of its ranks:
 
 * If another folder has a later state, the hosts come in another order. The job is refused before it writes anything.
-* If no folder has even an event of a rank, a host is missing. The job is refused unless it is forced.
+* If no folder has even an event of a rank, a host is missing. The job is refused unless the command that resumes it
+  has ``--force``.
 * Otherwise the rank died before it saved that round, and goes on from what it has.
 
 States are never sent to another host, because they may hold statistics of a site's rows.
@@ -27,7 +28,7 @@ from dmtl._inputs.text import visible
 from dmtl.core.errors import ResultsError
 from dmtl.results._sites import name_sites
 from dmtl.results.checkpoints import Saved
-from dmtl.results.files import list_ranks
+from dmtl.results.files import open_run, read_logs
 from dmtl.runtime.backend import Backend
 
 __all__ = ["check_hosts"]
@@ -41,7 +42,7 @@ _LONGEST_ORDER = 600
 _COPY = "copy the files of all hosts into one folder that all share"
 
 
-def check_hosts(folder: Path, backend: Backend, lagging: Mapping[int, int], has_saved: bool) -> None:
+def check_hosts(folder: Path, backend: Backend, lagging: Mapping[int, int], has_saved: bool, is_forced: bool) -> None:
     """Raise ResultsError if ranks would resume without a state that another host has, or may have; collective.
 
     ``lagging`` maps the ranks that lack the common round to their processes. ``has_saved`` is whether any rank has it.
@@ -57,7 +58,7 @@ def check_hosts(folder: Path, backend: Backend, lagging: Mapping[int, int], has_
     absent = ranks[best == _NO_FILES].tolist() if has_saved or is_saved.any() else []
 
     def refuse() -> None:
-        if absent and not backend.plan.config.force:
+        if absent and not is_forced:
             raise ResultsError(
                 f"--resume {folder}: this job finds no files of {name_sites(absent, {})}. Resume on the same hosts as "
                 f"before, or {_COPY}. If the files are lost, --force starts these ranks with untrained models."
@@ -75,7 +76,7 @@ def check_hosts(folder: Path, backend: Backend, lagging: Mapping[int, int], has_
 def _gather_progress(folder: Path, backend: Backend, ranks: Sequence[int]) -> NDArray[np.int64]:
     """Return (processes, ranks) how far each rank has come according to the folder of each process."""
     saved = Saved(folder)
-    started = list_ranks(folder)
+    started = read_logs(open_run(folder), with_outdated=True)
 
     def read_progress(rank: int) -> int:
         rounds = saved.rounds(rank)

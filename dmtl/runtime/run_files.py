@@ -12,7 +12,8 @@ from dmtl.core.errors import ResultsError
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.recovery import handling
-from dmtl.formats.host_files import HostFiles, last_run
+from dmtl.formats._run_files import choose_files, loss_marker
+from dmtl.formats.host_files import HostFiles, Stamp, host, last_run
 from dmtl.results._defence_table import Influence
 from dmtl.results._sites import Site, has_ended, name_sites, unwritten_marker
 from dmtl.results.checkpoints import (
@@ -20,7 +21,6 @@ from dmtl.results.checkpoints import (
     Saved,
     check_identity,
     check_same,
-    loss_marker,
     ranks_behind,
     resume_round,
     saved_settings,
@@ -48,8 +48,12 @@ __all__ = ["RunFiles", "RunningFiles"]
 class RunFiles(Observer):
     """Writes the files of a run. All processes call ``check``, ``claim`` and ``open`` together, in this order."""
 
-    def __init__(self, plan: Plan, resume: Path | None = None, is_fit: bool = False) -> None:
-        """``resume`` is the folder of the run that goes on; None: a new run. A run with folds always ``is_fit``."""
+    def __init__(self, plan: Plan, resume: Path | None = None, is_fit: bool = False, is_forced: bool = False) -> None:
+        """``resume`` is the folder of the run that goes on; None: a new run. A run with folds always ``is_fit``.
+
+        It ``is_forced`` if the command that resumes it has ``--force``. A stored one is no consent to lose states.
+        """
+        self._is_forced = is_forced
         resumes_fit = bool(resume and plan.config.name == "fit" and plan.pool.schema)  # ``dmtl fit`` gives this name.
         self._is_fit = is_fit or resumes_fit or bool(plan.config.algorithm.get("validation_folds"))
         self.fit: Described | None = None
@@ -61,6 +65,7 @@ class RunFiles(Observer):
         """of this start"""
         self._first_start = 0
         """number of the first start of a run that resumes; 0 if it has no files"""
+        self._stamp = Stamp()
         self._resumed: int | None = None
         """the round from which this process resumes"""
         self.uneven = False
@@ -84,14 +89,29 @@ class RunFiles(Observer):
             sorted(set.intersection(*(set(self._saved.rounds(rank)) for rank in ranks)), reverse=True)
             for ranks in backend.ranks
         ]
-        first_start = last_run(self.folder)
-        reports = backend.gather([int((self.folder / loss_marker(first_start)).exists()), first_start, *own[0]])
+        files = choose_files(self.folder)
+        run_id = int(f"1{files.run_id}", 16) if files.number else 0  # The leading digit keeps an empty name apart.
+        reports = backend.gather([int(files.has_lost_rank), files.number, run_id, *own[0]])
         # A host without files takes the number of the others, or its files would hide theirs in a common folder.
-        self._first_start = first_start or max(number for _, number, *_ in reports)
-        rounds = [known for _, _, *known in reports] if len(own) == 1 else own
+        self._first_start = files.number or max(number for _, number, *_ in reports)
+        run_ids = {run_id for _, _, run_id, *_ in reports} - {0}
+        self._stamp = Stamp(f"{max(run_ids, default=1):x}"[1:])
+        rounds = [known for _, _, _, *known in reports] if len(own) == 1 else own
         since = self._since(rounds, backend) if any(lost for lost, *_ in reports) else 0
         self._check_hosts(rounds, since, backend)  # Hosts in another order may also have other data.
-        backend.together(lambda: check_identity(self.folder, self._plan))
+
+        def check_files() -> None:
+            own_events = self.folder / f"{host()}.{self._first_start}.jsonl"
+            if len(run_ids) > 1 or own_events in files.other_events:
+                raise ResultsError(
+                    f"--resume {self.folder}: the hosts have files of different runs in this folder. Move those of the "
+                    f"other run away; 'dmtl report' shows what each folder holds."
+                )
+            check_identity(self.folder, self._plan)
+
+        backend.together(check_files)
+        for warning in files.describe_other_runs():
+            run.tell(warning, warning=True)
         return self._goes_on(rounds, own[0], since, backend, run)
 
     def _check_hosts(self, rounds: list[list[int]], since: int, backend: Backend) -> None:
@@ -106,7 +126,7 @@ class RunFiles(Observer):
         if lagging:
             from dmtl.runtime._misplaced_states import check_hosts  # Most runs need not load it.
 
-            check_hosts(self.folder, backend, lagging, has_saved=common > 0)
+            check_hosts(self.folder, backend, lagging, has_saved=common > 0, is_forced=self._is_forced)
 
     def _index_rounds(self, backend: Backend) -> dict[int, int]:
         """Return the index of each rank's saved rounds. In a job these are gathered for whole processes."""
@@ -135,11 +155,13 @@ class RunFiles(Observer):
         Raises ResultsError for a folder with other results, or with a run that has to be resumed otherwise.
         """
         last = last_start(self.folder)  # A run that begins after this line is found below or by its claim.
+        numbered = last_run(self.folder) if self.folder.is_dir() else 0  # A copy may lack the hidden files of starts.
         if self.resume is None:
             check_free(self._plan.config)
         else:
             check_same(self.resume, self._plan)
-        return last
+            last = last or choose_files(self.folder).latest_stamp.number
+        return max(last, numbered)
 
     def _goes_on(self, rounds: list[list[int]], own: list[int], since: int, backend: Backend, run: Run) -> bool:
         """Choose the round to resume from; a crash may have left ranks with different saved ``rounds``."""
@@ -197,7 +219,7 @@ class RunFiles(Observer):
         if not self._resumed:
             return []
         # With Byzantine ranks the run has warned of a broken sum already.
-        accepted = plan.config.force or (plan.byzantine and plan.algorithm.broken_sum())
+        accepted = self._is_forced or (plan.byzantine and plan.algorithm.broken_sum())
         if self.uneven and not accepted and (obstacle := handling(plan, nodes[0]).obstacle):
             raise ResultsError(
                 f"--resume {self.folder}: no round was saved by all ranks, and {obstacle}. "
@@ -210,6 +232,8 @@ class RunFiles(Observer):
         if self._run:
             return
         mine, ours = backend.gather_results(lambda: claim(self.folder, self._number))
+        name = f"{min(ours) % 16**10:010x}"
+        self._stamp = Stamp(self._stamp.run if self.resume else name, self._number, name)
 
         def prepare_folder() -> int:
             run = self._first_start or self._number
@@ -224,7 +248,7 @@ class RunFiles(Observer):
         """Write the first event of each node; an error that closes the ``stack`` becomes their last one."""
         # States and models hold statistics of the other sites, which these keep from everybody else.
         mode = PRIVATE if self._plan.pool.min_count > 1 else 0o666
-        files = self._files = HostFiles(self.folder, self._run, mode)
+        files = self._files = HostFiles(self.folder, self._run, mode, self._stamp)
         stack.callback(files.close)
         self._checkpoints = Checkpointer(files, backend.reached_by_all, self._plan.run_identity)
         made = backend.together(lambda: begin_all(files, self._plan, backend.nodes, self._number, self._resumed))
@@ -302,7 +326,9 @@ class RunningFiles(RunFiles):
         super().__init__(plan)
         self._number = last_start(self.folder)
         self._resumed = begin
-        self._run = last_run(self.folder) or self._number
+        files = choose_files(self.folder)
+        self._run = files.number or self._number
+        self._stamp = files.latest_stamp
         self.uneven = True
 
     def find_last_start(self) -> int:

@@ -15,7 +15,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Layer
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Criterion", "Tensor", "TorchModel", "criterion", "device_of", "import_torch", "threads"]
+__all__ = ["Criterion", "Tensor", "TorchModel", "criterion", "device_of", "import_torch", "keeping_threads", "threads"]
 
 CHUNK = 256
 """rows that go through a module at once where no gradient is wanted, so that memory does not grow with the data"""
@@ -35,6 +35,16 @@ def import_torch(task: str = "torch") -> Any:
 def threads(count: int) -> None:
     """Set the number of threads of PyTorch in this process."""
     import_torch().set_num_threads(count)
+
+
+@contextmanager
+def keeping_threads(task: str = "torch") -> Iterator[None]:
+    """Restore the number of threads of PyTorch after a block, because building a ``task`` sets that of its run."""
+    count = import_torch(task).get_num_threads()
+    try:
+        yield
+    finally:
+        threads(count)
 
 
 def device_of(name: str, local_rank: int = 0) -> str:

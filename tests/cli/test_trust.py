@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
+import sys
 import tomllib
 from pathlib import Path
 
 import pytest
 import tomli_w
 
-from dmtl.results.signature import names_code
+from dmtl.experiment._stored_code import names_code
 from tests.support.commands import dmtl
 
 CODE = """
@@ -77,6 +78,7 @@ def test_an_own_run_resumes_and_the_same_folder_from_somebody_else_does_not(monk
     assert dmtl("run", "-q", *SMALL, "--task", task, "--out", "run").code == 0
     assert ran()
     resume = ("run", "--resume", "run", "--rounds", "5")
+    monkeypatch.delitem(sys.modules, task.rpartition(":")[0])  # A new process has not imported it.
     for text in ("", " "):  # an own run, and one that somebody has changed
         config = Path("run/config.toml")
         config.write_text(config.read_text().replace("rounds = 4", f"rounds = {text}4"))

@@ -36,7 +36,7 @@ def run_on_host(hosts, arguments):
 def job(shared_job, tmp_path, monkeypatch):
     """``job("acb", *arguments)`` runs three processes on these hosts, and returns their output without line breaks."""
     monkeypatch.chdir(tmp_path)
-    for host in "abc":
+    for host in "abcd":
         Path(host).mkdir()
 
     def run(hosts, *arguments, code=0):
@@ -162,6 +162,28 @@ def test_ranks_that_saved_nothing_start_anew(job, lost, flags):
         path.unlink()
     assert job("abc", *RESUME, *flags).stderr.count("from its own round 0") == 3
     assert len(load(merge()).tasks) == 9
+
+
+def test_a_stored_force_starts_no_rank_anew(job):
+    job("abc", *RUN, "--force", "--out", "run")
+    assert "finds no files of ranks" in job("abb", *RESUME, code=5).stderr
+
+
+def test_an_empty_host_replaces_a_lost_one_on_request(job):
+    job("abc", *RUN, "--force", "--out", "run")
+    shutil.rmtree("c/run")
+    files = read_files()
+    assert "the host d has no files of this run" in job("abd", *RESUME, code=5).stderr
+    assert read_files() == files
+    assert job("abd", *RESUME, "--force").stderr.count("from its own round 0") == 3
+    assert len(load(merge()).tasks) == 9
+    assert dmtl("report", "all").stderr == ""
+
+
+def test_hosts_of_two_equal_jobs_do_not_resume_together(job):
+    job("abc", *RUN, "--out", "run")
+    job("abd", *RUN, "--out", "run", "--overwrite")
+    assert "files of different runs" in job("abc", *RESUME, code=5).stderr
 
 
 def test_the_report_on_a_part_of_a_study_counts_the_missing_runs(job):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import msgspec
@@ -100,8 +101,9 @@ def test_a_cnn_that_has_not_recorded_its_images_knows_them_from_its_loss():
     np.testing.assert_allclose(outputs.detach(), run.probabilities(X, TASK), atol=1e-6)
 
 
-def test_the_code_of_a_foreign_run_needs_trust():
+def test_the_code_of_a_foreign_run_needs_trust(monkeypatch):
     run = train("torch:networks.py:normed")
+    monkeypatch.delitem(sys.modules, "networks.py")  # A new process has not imported it.
     config = Path("run/config.toml")
     config.write_text(config.read_text().partition("# signature")[0])
     for call in (lambda: run.module(TASK), lambda: run.export("model.onnx", TASK)):
@@ -117,6 +119,18 @@ def test_a_trace_that_holds_only_for_its_example_is_not_written():
     with pytest.raises(ConfigError, match="any number of rows"):
         train("torch:networks.py:Counting").export("model.onnx", TASK)
     assert not Path("model.onnx").exists()
+
+
+def test_predictions_leave_the_threads_of_the_caller():
+    run = train("torch:networks.py:normed")
+    before = torch.get_num_threads()
+    torch.set_num_threads(3)
+    try:
+        for use in (lambda: run.predict(X, TASK), lambda: run.module(TASK)):
+            use()
+            assert torch.get_num_threads() == 3
+    finally:
+        torch.set_num_threads(before)
 
 
 def test_other_losses_have_no_module():

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import tomli_w
 
-from dmtl.formats.host_files import event_files, members
+from dmtl.formats.host_files import members
 from dmtl.results.files import read_arrays
 from dmtl.results.report.summary import Outcome, RunReport, Series
 from dmtl.results.unpack import unpack
@@ -72,7 +72,7 @@ def check_equal(folder: Path, other: Path, ranks: int) -> None:
 def unpacked(folder: Path) -> Path:
     """The run with files for each rank, as earlier versions wrote them; it can be read and resumed like any other."""
     unpack(folder, folder)
-    for path in (*event_files(folder), *folder.glob("*.tar")):
+    for path in (*folder.glob("*.*.jsonl"), *folder.glob("*.tar")):
         path.unlink()
     return folder
 

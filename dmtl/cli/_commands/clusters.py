@@ -9,7 +9,7 @@ import click
 from dmtl.cli._commands.models import fit
 from dmtl.cli._commands.runs import print_plan, run
 from dmtl.cli._commands.studies import study
-from dmtl.cli.options import batch, reader
+from dmtl.cli.options import batch, confirm_code_in, reader
 from dmtl.legacy.commands import former_slurm_flags
 
 __all__ = ["launch", "lsf", "pbs", "slurm"]
@@ -60,7 +60,8 @@ def launch(
     settings = flags
     if not ((hosts or folders) and names_absent_files(flags)):
         settings = reader(flags)()
-        arguments = ("--trust-code", *arguments)  # The ranks have no terminal to ask on; here the user has agreed.
+        if (flags["config"] or flags["resume"]) and confirm_code_in(settings):
+            arguments = ("--trust-code", *arguments)
     if given["on_failure"] == "abort":
         raise CompatibilityError("the ranks of 'dmtl launch' outlive each other. For --on-failure abort use mpirun.")
     return start_network(layout, agent, arguments, given["quiet"], settings)

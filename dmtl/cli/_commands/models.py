@@ -165,7 +165,7 @@ def _check_code_of(run_folder: str, trusted: bool) -> None:
     """Ask for consent before code runs that the models in a folder name, unless this user has made the run."""
     if not Path(run_folder).expanduser().is_dir():
         raise ResultsError(f"{run_folder}: there is no run in it. Give the folder of a run.")
-    check_code([Path(run_folder, "config.toml").expanduser()], [], trusted)
+    check_code([], [], trusted)
 
 
 @click.command()
@@ -235,6 +235,6 @@ def export(run_folder: str, task: str, out: str, trust_code: bool = False) -> No
 
     _check_code_of(run_folder, trust_code)
     run = load(run_folder)
-    run.export(out, task, trust_code=True)  # The check above asks before any code runs.
+    run.export(out, task)
     if run.facts.pixel_range > 1:
         say(f"{out} takes flattened images whose pixels are divided by {run.facts.pixel_range}")

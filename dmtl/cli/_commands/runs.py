@@ -47,7 +47,8 @@ def run(print_config: bool, quiet: bool, **flags: Any) -> int:
     settings = reader(flags)
     if print_config:
         return print_plan(settings())
-    return start(settings, quiet, flags.get("resume") or "", _suggest_for_job)
+    is_forced = bool(flags["force"]) or "force=true" in (text.replace(" ", "") for text in flags["assignments"])
+    return start(settings, quiet, flags.get("resume") or "", _suggest_for_job, is_forced)
 
 
 def _suggest_for_job() -> str:

@@ -14,9 +14,8 @@ import numpy as np
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
 from dmtl.data.pool import Dataset
-from dmtl.experiment.saved_models import Model, get_image_format
-from dmtl.experiment.specs import make
-from dmtl.tasks._torch_model import Tensor, import_torch
+from dmtl.experiment.saved_models import Model, get_image_format, make_component
+from dmtl.tasks._torch_model import Tensor, import_torch, keeping_threads
 
 __all__ = ["TrainedModule", "build_module", "convert_to_onnx"]
 
@@ -85,11 +84,8 @@ def build_module(model: Model) -> TrainedModule:
             f"the run has the features {mapping['name']!r}, which a PyTorch module cannot compute. Use predict, or "
             f"train without --features."
         )
-    threads = torch.get_num_threads()
-    try:
+    with keeping_threads():
         networks = [_build_network(model, *arrays) for arrays in zip(model.models, model.statistics, strict=True)]
-    finally:
-        torch.set_num_threads(threads)  # Building a task sets the threads of its run.
     module = TrainedModule(model, networks)
     module.eval()
     return module
@@ -98,7 +94,7 @@ def build_module(model: Model) -> TrainedModule:
 def _build_network(model: Model, parameters: Vec, statistics: Vec) -> Any:
     x = np.zeros((2, model.facts.columns))  # BatchNorm needs two rows.
     y = np.zeros(2)
-    settings = replace(make("task", model.facts.task), device="cpu")
+    settings = replace(make_component(model, "task"), device="cpu")
     task = settings.build(Dataset(x, y, x[:0], y[:0], x, y, model.facts.classes))
     network = task.network
     sizes = task.dim, sum(2 * len(norm.running_mean) for norm in network.norms)

@@ -23,7 +23,7 @@ from dmtl.data.pool import Dataset, Pool
 from dmtl.data.split import divided
 from dmtl.data.tables.streams import stem
 from dmtl.experiment._stored_inference import OwnPosterior, Population
-from dmtl.experiment.saved_models import Facts, Model
+from dmtl.experiment.saved_models import Facts, Model, make_component
 from dmtl.experiment.specs import make
 from dmtl.formats.durable import make_folder
 from dmtl.results._model._count_limits import record_count_limits
@@ -79,7 +79,7 @@ def _adapt(prior: Model, population: Population, peers: Mat, name: str, data: Da
 
     The summaries are not stored. So the models (n, d) of its ``peers``, which the run has bounded, attest its slopes.
     """
-    task = make("task", prior.facts.task).build(data)
+    task = make_component(prior, "task").build(data)
     rows = task._observations()
     features = rows.x.shape[1]
     design = Design(rows.family, features, task.dim // features - (rows.family == "categorical"), bool(task.intercepts))

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import replace
+from typing import Any
 
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.types import Mat
+from dmtl.core.task import PlainTask, Task
+from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.data.sparse import dense, entries, filled_with, scaled
-from dmtl.experiment.saved_models import Model
-from dmtl.experiment.specs import make
+from dmtl.experiment.saved_models import Model, make_component
 from dmtl.results._model.contrasts import layout
 from dmtl.tasks._count_limit import CountLimit
 from dmtl.tasks._poisson import OVERFLOW, Poisson
+from dmtl.tasks._torch_model import keeping_threads
 from dmtl.tasks.rows import weighted_sum
 
 __all__ = ["compute_outputs", "design_matrix", "model_inputs"]
@@ -37,10 +41,10 @@ def model_inputs(model: Model, rows: Mat, describe_row: Callable[[int], str]) ->
             )
         rows = filled_with(rows, model.filling)
     rows = scaled(rows, model.mean, model.deviation)
-    if facts.mapping or not make("task", facts.task).takes_sparse:
+    if facts.mapping or not make_component(model, "task").takes_sparse:
         rows = dense(rows, f"the run's {'features' if facts.mapping else 'task'}")
     if facts.mapping:
-        feature_map = model.dictionary or make("features", facts.mapping).drawn(rows.shape[1], facts.seed)
+        feature_map = model.dictionary or make_component(model, "features").drawn(rows.shape[1], facts.seed)
         rows = feature_map(rows)
     return rows
 
@@ -59,13 +63,36 @@ def compute_outputs(model: Model, inputs: Mat) -> Mat:
     count = inputs.shape[0]
     training = inputs[[0, 0]] if count else np.zeros((2, inputs.shape[1]))  # A batch norm needs two rows.
     data = Dataset(training, np.zeros(2), inputs[:0], np.zeros(0), inputs, np.zeros(count), classes=facts.classes)
-    settings = make("task", facts.task)
+    settings = make_component(model, "task")
     if isinstance(settings, Poisson):  # The limits come from the true training rows, and are stored.
         settings = replace(settings, limited=False)
-    task = settings.build(replace(data, level=facts.level, unit=facts.unit))
-    pairs = zip(model.models, model.statistics, strict=True)
-    outputs = [task.with_statistics(known).predictions(w) for w, known in pairs]
+    name = str(facts.task.get("name"))
+    with keeping_threads(name) if name in ("cnn", "torch") or sys.modules.get("torch") else nullcontext():
+        task = settings.build(replace(data, level=facts.level, unit=facts.unit))
+        pairs = zip(model.models, model.statistics, strict=True)
+        outputs = [_predict_test_rows(task, parameters, statistics) for parameters, statistics in pairs]
+    shape = (count, facts.classes) if facts.classes else (count,)
+    if ":" in name and outputs[0].shape != shape:
+        content = "the probability of each class" if facts.classes else "a number"
+        raise ConfigError(
+            f"predictions(w) of the loss {name} returns the shape {outputs[0].shape}. Return {content} for each row "
+            f"of data.test_x, which makes {shape} here."
+        )
     if model.count_limits is not None:
         for rates, limit in zip(outputs, model.count_limits, strict=True):
             np.minimum(rates, np.exp(np.minimum(CountLimit.unpack(limit).evaluate(inputs), OVERFLOW)), out=rates)
     return weighted_sum(model.shares, outputs)
+
+
+def _predict_test_rows(task: Any, parameters: Vec, statistics: Vec) -> Mat:
+    """Return the predictions of a task, which may be an object of the user's own without a base class."""
+    if isinstance(task, PlainTask):
+        task = task.task
+    if isinstance(task, Task):
+        task = task.with_statistics(statistics)
+    if not callable(getattr(task, "predictions", None)):
+        raise ConfigError(
+            f"the loss {type(task).__name__} cannot predict until you give it a method predictions(w), which returns "
+            f"a number, or the probability of each class, for each row of data.test_x."
+        )
+    return np.asarray(task.predictions(parameters))

@@ -17,6 +17,7 @@ import numpy as np
 from dmtl._inputs.advice import StoredText
 from dmtl._inputs.files import read_regular
 from dmtl.experiment.saved_models import Model
+from dmtl.formats._run_files import ChosenFiles, choose_files
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FIRST_FORMAT_WITH_LIMITED_WEIGHTS, FORMAT
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
@@ -88,16 +89,20 @@ def write_fit_record(folder: Path, rank: int, record: FitRecord) -> None:
         file.write(msgspec.json.encode(record))
 
 
-def read_fit_record(folder: Path, models: Mapping[str, Model], labels: Sequence[str] = ()) -> FitRecord:
+def read_fit_record(
+    folder: Path, models: Mapping[str, Model], labels: Sequence[str] = (), files: ChosenFiles | None = None
+) -> FitRecord:
     """Return what the files of a folder say about these models; a damaged file is left out with a note.
 
     A fit that has just written the folder gives the ``labels`` of all its tasks, whose entries need no models.
+    The ``files`` of the folder are chosen unless they are given.
     """
     folds = 0
     format_number = FORMAT
     notes = list[StoredText]()
     tasks = dict[str, TaskRecord]()
-    for path in sorted(folder.glob("fit-*.json")):
+    files = files or choose_files(folder)
+    for path in files.fit_records:
         try:
             record = msgspec.json.decode(read_regular(path, _LARGEST), type=FitRecord)
         except (OSError, ValueError, msgspec.DecodeError):
@@ -114,7 +119,7 @@ def read_fit_record(folder: Path, models: Mapping[str, Model], labels: Sequence[
     described = [model.facts for model in models.values() if model.population]
     if not tasks and any(facts.has_gaps and not facts.has_complete_rows for facts in described):
         notes.append("The effects rest on filled gaps, which can bias them. 'dmtl fit' takes them from complete rows.")
-    if described and any(folder.glob(".lost.*")):
+    if described and files.has_lost_rank:
         from dmtl.results._sites import site_warnings  # It loads the planner, which a prediction does not need.
 
         notes += [sentence[0].upper() + sentence[1:] for sentence in site_warnings(folder)]

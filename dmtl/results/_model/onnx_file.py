@@ -11,8 +11,7 @@ import numpy as np
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.optional import optional_module
-from dmtl.experiment.saved_models import Model, get_image_format
-from dmtl.experiment.specs import make
+from dmtl.experiment.saved_models import Model, get_image_format, make_component
 from dmtl.results._model.onnx_dictionary import add_dictionary
 from dmtl.results._model.onnx_graph import Graph
 from dmtl.results.folder import replacing, writing
@@ -79,7 +78,7 @@ def _build_model(model: Model, name_of_output: str) -> Any:
             f"ONNX files are written for cnn and torch, and for {', '.join(LINKS)} on plain features or those of "
             f"'auto', not for {what}."
         )
-    settings = make("task", facts.task)
+    settings = make_component(model, "task")
     rows = "x"
     if model.filling is not None:
         rows = graph.node("Where", graph.node("IsNaN", rows), graph.constant(model.filling), rows)

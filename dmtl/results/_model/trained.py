@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, overload
@@ -14,13 +14,14 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from dmtl._inputs.advice import entry_point
-from dmtl._inputs.files import read_text
 from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.optional import optional_module
+from dmtl.experiment._stored_code import asking_for_consent
 from dmtl.experiment.config import Config
 from dmtl.experiment.config import load as load_config
-from dmtl.experiment.saved_models import Facts, Model, completed_model, read_models
+from dmtl.experiment.saved_models import Facts, Model, completed_model, mark_own_code, read_models
+from dmtl.formats._run_files import choose_files
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT
 from dmtl.results._defence_table import Defence
@@ -42,6 +43,7 @@ __all__ = [
     "bound_rows",
     "check_interval",
     "choice_of",
+    "get_file_notes",
     "linear_form",
     "load",
     "predict_rows",
@@ -51,16 +53,19 @@ _RowsByTask = Mapping[str, NDArray[np.int64]]
 
 
 @overload
-def load(source: str | Path) -> Trained: ...
+def load(source: str | Path, *, trust_code: bool = False) -> Trained: ...
 @overload
 def load(source: Mapping[str, Any]) -> Config: ...
-def load(source: str | Path | Mapping[str, Any]) -> Trained | Config:
+def load(source: str | Path | Mapping[str, Any], *, trust_code: bool = False) -> Trained | Config:
     """Open the folder of a finished run, or validate the settings of a new one.
 
     Parameters
     ----------
     source : str, pathlib.Path or mapping
         The folder that ``dmtl fit`` or ``dmtl run`` has written, or settings by their names.
+    trust_code : bool, default=False
+        Let the models run the code that they name, such as a loss or a PyTorch module, with all your rights. A run
+        that you have made yourself, or whose code your program has imported, does not need this.
 
     Returns
     -------
@@ -89,7 +94,7 @@ def load(source: str | Path | Mapping[str, Any]) -> Trained | Config:
     >>> dmtl.load({"rounds": 10}).rounds
     10
     """
-    return load_config(source) if isinstance(source, Mapping) else Trained(Path(source))
+    return load_config(source) if isinstance(source, Mapping) else Trained(Path(source), trust_code=trust_code)
 
 
 def _unpickled(number: int, kind: type[Trained]) -> Trained:
@@ -109,6 +114,8 @@ class Trained:
         The folder of the run. That of a single site holds the model of that site alone.
     rank : int, optional
         Read only the model of this rank.
+    trust_code : bool, default=False
+        Let the models run the code that they name, as for ``dmtl.load``.
 
     Raises
     ------
@@ -134,11 +141,17 @@ class Trained:
     ['response', 'low', 'high']
     """
 
-    def __init__(self, folder: Path, rank: int | None = None) -> None:
+    def __init__(self, folder: Path, rank: int | None = None, *, trust_code: bool = False) -> None:
         self._folder = folder.expanduser()
-        self._tasks = _with_kind_of_method(read_models(self._folder, rank), self._folder)
+        files = choose_files(self._folder)
+        with asking_for_consent(lambda *_: None) if trust_code else nullcontext():
+            models = read_models(self._folder, rank, files)
+        if trust_code:
+            models = {name: model._replace(origin=None) for name, model in models.items()}
+        self._tasks = _with_kind_of_method(models, self._folder)
         self._history: list[Mapping[str, Any]] | None = None
-        self._record = read_fit_record(self._folder, self._tasks)
+        self._record = read_fit_record(self._folder, self._tasks, files=files)
+        self._file_notes = (*files.describe_other_runs(), *files.describe_outdated_models())
 
     @classmethod
     def in_memory(cls, models: Mapping[str, Model], history: Sequence[Mapping[str, Any]]) -> Trained:
@@ -161,11 +174,14 @@ class Trained:
         run._tasks = dict(models)
         run._history = list(history)
         run._record = FitRecord()
+        run._file_notes = ()
         run.defence = None
         return run
 
     def __reduce__(self) -> tuple[Any, ...]:
-        state = {"format": FORMAT, "_folder": self._folder, "_tasks": self._tasks, "_history": self._history}
+        models = {name: mark_own_code(model) for name, model in self._tasks.items()}
+        state = {"format": FORMAT, "_folder": self._folder, "_tasks": models, "_history": self._history}
+        state["_file_notes"] = self._file_notes
         with suppress(DmtlError):  # The models pickle even if the other files are damaged.
             state["defence"] = msgspec.json.encode(self.defence)
         return _unpickled, (FORMAT, type(self)), state | {"_record": msgspec.json.encode(self._record)}
@@ -173,6 +189,7 @@ class Trained:
     def __setstate__(self, state: Mapping[str, Any]) -> None:
         self._folder = state["_folder"]
         self._history = state.get("_history")
+        self._file_notes = state.get("_file_notes", ())
         self._tasks = {name: completed_model(model, state.get("format", 2)) for name, model in state["_tasks"].items()}
         self._record = msgspec.json.decode(state.get("_record", b"{}"), type=FitRecord)
         self.defence = msgspec.json.decode(state.get("defence", b"null"), type=Defence | None)
@@ -211,7 +228,8 @@ class Trained:
         """
         from dmtl.results._model.summarise import summarise
 
-        return summarise(self._tasks, self._record)
+        file_notes = [f"Note that {note}" for note in self._file_notes]
+        return summarise(self._tasks, msgspec.structs.replace(self._record, notes=(*file_notes, *self._record.notes)))
 
     @cached_property
     def defence(self) -> Defence | None:
@@ -290,7 +308,8 @@ class Trained:
         Raises
         ------
         ConfigError
-            If columns are missing, if no model answers for a task, or if the run cannot give that interval.
+            If columns are missing, if no model answers for a task, if the run cannot give that interval, or if it names
+            code that you have not trusted; see ``dmtl.load``.
 
         Warns
         -----
@@ -367,7 +386,7 @@ class Trained:
         from dmtl.results._model.adapt import adapt_to_rows
 
         models, notes = adapt_to_rows(self._tasks, data, task)
-        for note in notes:
+        for note in (*self._file_notes, *notes):
             warnings.warn(note, stacklevel=2)
         return Trained.in_memory(models, [])
 
@@ -424,7 +443,7 @@ class Trained:
         task : str, optional
             The task, as for ``model``.
         trust_code : bool, default=False
-            Run the code that the loss ``torch`` names even if you have not made this run in the current folder.
+            Run the code that the loss ``torch`` names even if you have not made this run.
 
         Returns
         -------
@@ -446,13 +465,12 @@ class Trained:
         """
         from dmtl.results._model.onnx_file import TORCH_LOSSES
 
-        model = self.model(task)
+        model = self._choose_model(task, trust_code)
         if (loss := model.facts.task.get("name")) not in TORCH_LOSSES:
             raise ConfigError(f"the run has the loss {loss!r}, and only cnn and torch have a module. Use export.")
-        self._check_code(model, trust_code)
         from dmtl.results._model._torch_module import build_module  # It loads PyTorch.
 
-        for note in self._choice.describe_new([task]):
+        for note in (*self._file_notes, *self._choice.describe_new([task])):
             warnings.warn(note, stacklevel=2)
         return build_module(model)
 
@@ -468,14 +486,12 @@ class Trained:
         task : str, optional
             The task, as for ``model``.
         trust_code : bool, default=False
-            Run the code that the loss ``torch`` names even if you have not made this run in the current folder.
+            Run the code that the loss ``torch`` names even if you have not made this run.
         """
         from dmtl.results._model.onnx_file import write_onnx
 
-        model = self.model(task)
-        self._check_code(model, trust_code)
-        write_onnx(model, Path(path).expanduser())
-        for note in self._choice.describe_new([task]):
+        write_onnx(self._choose_model(task, trust_code), Path(path).expanduser())
+        for note in (*self._file_notes, *self._choice.describe_new([task])):
             warnings.warn(note, stacklevel=2)
 
     @property
@@ -522,21 +538,9 @@ class Trained:
     def _choice(self) -> ModelChoice:
         return ModelChoice(self._tasks)
 
-    def _check_code(self, model: Model, is_trusted: bool) -> None:
-        """Raise ConfigError if the model names a PyTorch module and its folder may come from somebody else."""
-        from dmtl.results.signature import is_signed
-
-        is_in_memory = self._history is not None
-        if is_trusted or is_in_memory or model.facts.task.get("name") != "torch":
-            return
-        with suppress(OSError, ValueError):
-            if is_signed(read_text(self._folder / "config.toml")):
-                return
-        code = [repr(value) for key, value in model.facts.task.items() if key != "device" and ":" in str(value)]
-        raise ConfigError(
-            f"{self._folder} names the code {' and '.join(code)}, and you may not have written this. It would run with "
-            f"all your rights: read it, then give trust_code=True."
-        )
+    def _choose_model(self, task: str, trust_code: bool) -> Model:
+        model = self.model(task)
+        return model._replace(origin=None) if trust_code else model
 
     def _read(self, x: Any, task: str) -> NewRows:
         from dmtl.results._model.new_rows import read_given  # It loads the readers of tables.
@@ -545,7 +549,7 @@ class Trained:
 
     def _warn(self, rows: NewRows, notes: Sequence[str]) -> None:
         far_rows = describe_extrapolation(self.model, rows.features, rows.tasks, rows.describe_row)
-        for note in dict.fromkeys((*notes, *far_rows, *self._choice.describe_new(rows.tasks))):
+        for note in dict.fromkeys((*self._file_notes, *notes, *far_rows, *self._choice.describe_new(rows.tasks))):
             warnings.warn(note, stacklevel=4)  # That is the caller of predict, beyond its decorator.
 
     def _inputs(
@@ -561,6 +565,11 @@ class Trained:
 def choice_of(run: Trained) -> ModelChoice:
     """Return the models of a run, and the rule by which one of them answers for a task."""
     return run._choice
+
+
+def get_file_notes(run: Trained) -> tuple[str, ...]:
+    """Return the warnings on files in the folder of a run that are outdated, or of another run."""
+    return run._file_notes
 
 
 def attach_record(run: Trained, record: FitRecord) -> None:

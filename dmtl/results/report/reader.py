@@ -17,12 +17,12 @@ from dmtl._inputs.text import list_some, visible
 from dmtl.algorithms.wrappers._search_record import Search
 from dmtl.core.errors import ResultsError
 from dmtl.core.types import Vec
-from dmtl.formats.host_files import Place, members
-from dmtl.results._absent_ranks import COPY_ADVICE, find_absent_ranks
+from dmtl.formats._run_files import COPY_ADVICE
+from dmtl.formats.host_files import Place
 from dmtl.results._model.class_scores import ClassScores
 from dmtl.results._resumed_loops import append_continuations
 from dmtl.results._sites import has_died
-from dmtl.results.files import Log, list_ranks, read_arrays, read_events, read_settings, run_size
+from dmtl.results.files import Log, open_run, read_arrays, read_events, read_logs, read_settings, run_size
 
 __all__ = ["Column", "RankRun", "Run", "describe_tuning", "read_alone", "read_run", "spec_text"]
 
@@ -158,20 +158,21 @@ def spec_text(spec: Mapping[str, Any] | None) -> str:
 def read_run(path: str | Path) -> Run:
     """Read a run folder; raise ResultsError if there is none, or no rank in it that can be read."""
     folder = Path(path)
-    files = append_continuations(folder, list_ranks(folder))
+    chosen = open_run(folder)
+    files = append_continuations(folder, read_logs(chosen))
     if not files:
         raise ResultsError(f"{folder} has no events of any rank. Give the folder of a run that has begun.")
     config = read_settings(folder)
-    warnings = list[str]()
+    warnings = chosen.describe_other_runs()
     if not config:
         warnings.append(f"{folder}: config.toml is missing or incomplete, so the settings of the run are unknown.")
     size = run_size(config, files)
-    if outdated := [rank for rank in find_absent_ranks(folder, files) if rank in files]:
+    if outdated := chosen.outdated_ranks:
         warnings.append(
-            f"{folder}: the results of {_name_ranks(outdated)} are from before the run last resumed. If the hosts "
-            f"share no disk, {COPY_ADVICE}."
+            f"{folder}: the results of {_name_ranks(outdated)} are from before the run last resumed, and are left "
+            f"out. If the hosts share no disk, {COPY_ADVICE}."
         )
-    states = members(folder)
+    states = chosen.results
     readings = (
         _read_rank(states.get(f"rank-{rank:04d}.npz"), size, rank, log, warnings) for rank, log in files.items()
     )
@@ -182,7 +183,7 @@ def read_run(path: str | Path) -> Run:
     byzantine = {rank for rank in byzantine if rank < size} | {rank.rank for rank in ranks if rank.byzantine}
     unfinished = frozenset(rank.rank for rank in ranks if not rank.ended)
     dead = unfinished if len(unfinished) < len(ranks) else frozenset()
-    warnings += _warn_of_incomplete(folder, size, files, ranks, dead)
+    warnings += _warn_of_incomplete(folder, size, [*files, *outdated], ranks, dead)
     return Run(folder, config, size, ranks, tuple(sorted(byzantine)), tuple(warnings), dead)
 
 

@@ -1,0 +1,70 @@
+"""Lets a host without any file of a run replace a lost one, by giving it the configuration that the others have."""
+
+from __future__ import annotations
+
+import socket
+import zlib
+from contextlib import suppress
+from pathlib import Path
+
+import numpy as np
+
+from dmtl._inputs.files import read_regular
+from dmtl._inputs.text import visible
+from dmtl.core.errors import ResultsError
+from dmtl.formats.durable import make_folder
+from dmtl.results.files import LARGEST_CONFIG
+from dmtl.results.folder import replacing, writing
+from dmtl.runtime.backend import Backend
+
+__all__ = ["SharedSettings"]
+
+_WORDS_AT_ONCE = 256
+"""The most numbers that a process can give to one gather. Each carries four bytes."""
+
+
+class SharedSettings:
+    """The configuration of a resumed run, for the processes whose folder lacks it."""
+
+    def __init__(self, folder: Path, backend: Backend, is_forced: bool) -> None:
+        """Find out which processes lack it, and with the user's consent send it to them; collective."""
+        self._path = folder / "config.toml"
+        self._received = b""
+        own = b""
+        with suppress(OSError):
+            own = zlib.compress(read_regular(self._path, LARGEST_CONFIG))
+        is_missing = not self._path.exists()
+        answers = backend.gather([int(is_forced), int(is_missing), len(own)])
+        forced, missing, sizes = np.array([answer if len(answer) == 3 else [0, 0, 0] for answer in answers]).T
+        self.is_forced = bool(forced.any())
+        """Whether the command of any process has ``--force``."""
+        self.is_needed = is_missing and bool(sizes.any())
+        """Whether this process lacks what another one has."""
+        if self.is_forced and missing.any() and sizes.any():
+            sender = int(np.flatnonzero(sizes)[0])
+            self._received = _broadcast(backend, own, sender, min(int(sizes[sender]), LARGEST_CONFIG))
+
+    def write(self) -> None:
+        """Put it into the folder of this process; raise ResultsError without consent, or if that fails."""
+        folder = self._path.parent
+        if not self.is_forced:
+            raise ResultsError(
+                f"--resume {folder}: the host {visible(socket.gethostname())} has no files of this run. Resume on the "
+                f"same hosts as before. If one is lost, --force starts its ranks here with untrained models."
+            )
+        try:
+            text = zlib.decompressobj().decompress(self._received, LARGEST_CONFIG)
+        except zlib.error:
+            raise ResultsError(f"--resume {folder}: its config.toml has not arrived. Copy it to each host.") from None
+        with writing(folder):
+            make_folder(folder)
+            with replacing(self._path) as file:
+                file.write(text)
+
+
+def _broadcast(backend: Backend, own: bytes, sender: int, size: int) -> bytes:
+    """Return the first ``size`` bytes of the ``own`` content of the sending process; collective."""
+    words = np.frombuffer(own[:size].ljust(size + -size % 4, b"\0"), "<u4").tolist()
+    blocks = [words[first : first + _WORDS_AT_ONCE] for first in range(0, len(words), _WORDS_AT_ONCE)]
+    received = [word % 2**32 for block in blocks for word in backend.gather(block)[sender]]
+    return np.array(received, "<u4").tobytes()[:size]
