@@ -29,7 +29,7 @@ from typing import Any, NamedTuple, cast
 import msgspec
 import numpy as np
 
-from dmtl.algorithms.wrappers import regrouped
+from dmtl.algorithms import wrappers
 from dmtl.core.errors import ResultsError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
@@ -300,14 +300,14 @@ def _unpack(start: NodeState, arrays: Mapping[str, Any]) -> Checkpoint:
     view = start.view
     if "model.census.changed" not in arrays:
         return cast(Checkpoint, unflatten(like, arrays))
-    bare = regrouped.call_census(None, view, start.x)
+    bare = wrappers.call_census(None, view, start.x)
     if np.shape(arrays.get("model.running.silent", 0)) == (0,):
-        running = regrouped.call_census(start.model, view).kept
+        running = wrappers.call_census(start.model, view).kept
         model = unflatten(bare._replace(kept=None, running=running), arrays, "model")
         model = model._replace(kept=bare.kept if "model.kept.rank" in arrays else None)
     else:
         before = view._replace(round=unflatten(0, arrays, "round"))
-        model = regrouped.call_census(None, before, unflatten(start.x, arrays, "model.x"))
+        model = wrappers.call_census(None, before, unflatten(start.x, arrays, "model.x"))
     return cast(Checkpoint, unflatten(like._replace(model=None), arrays))._replace(model=model)
 
 
