@@ -14,7 +14,7 @@ from dmtl.experiment.termination import NOT_CONVERGED, describe_change, describe
 from dmtl.formats._run_files import LARGEST_EVENTS, choose_files
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
-from dmtl.results._advice import advise_on_loss
+from dmtl.results._advice import advise_on_loss, advise_on_network, advise_on_strength
 from dmtl.results._defence_table import UNSCREENED
 from dmtl.results._following import describe_following
 from dmtl.results._limited_counts import LIMITED_SHARE, describe_limited_tests
@@ -119,8 +119,12 @@ def read_ending(
         # Nothing can be said against a method that has not converged, but no number of rounds replaces a defence.
         if (byzantine and not is_screened) or not (ending.falling or ending.unconverged):
             advice = advise_on_loss(config, bool(byzantine), is_screened, is_directed) or advice
+        elif not is_directed:  # That setting also converges in far fewer rounds.
+            advice = f"{advice} {advise_on_strength(config)}".strip()
     others = [] if alone else _find_baselines(folder, config)
-    error = _describe_error(_collect_errors(last), others, config, ranks, byzantine, dead)
+    error, has_lost_to_other = _describe_error(_collect_errors(last), others, config, ranks, byzantine, dead)
+    if has_lost_to_other:
+        advice = f"{advice} {advise_on_network(config)}".strip()
     if successes := [line["backdoor_success"] for line in last.values() if "backdoor_success" in line]:
         error += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
     sites = site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
@@ -143,7 +147,7 @@ def describe_errors(
     config: Mapping[str, Any], ranks: int, byzantine: Collection[int], last: Mapping[int, Mapping[str, Any]]
 ) -> list[str]:
     """Return the lines with the test errors in the ``last`` evaluations of the honest ranks, without a folder."""
-    error = _describe_error(_collect_errors(last), (), config, ranks, byzantine, set())
+    error, _ = _describe_error(_collect_errors(last), (), config, ranks, byzantine, set())
     return Ending(error, unpersonalised=_describe_unpersonalised(last)).list_figures()
 
 
@@ -244,13 +248,13 @@ def _describe_error(
     ranks: int,
     byzantine: Collection[int],
     dead: set[int],
-) -> str:
-    """Return the mean test error of the honest ranks; empty if it is not known.
+) -> tuple[str, bool]:
+    """Return the mean test error of the honest ranks, empty if it is not known, and whether it loses to another run.
 
     With it comes what they reach alone, if there are ``others``: folders of such runs on the same data.
     """
     if not ours.values:
-        return ""
+        return "", False
     honest = ranks - len(byzantine)
     # Of very many ranks a part is read, and other machines may have disks of their own.
     known = f"{len(ours.values)} of " if len(ours.values) < honest else ""
@@ -260,7 +264,7 @@ def _describe_error(
     if config.get("test_set") == "common":
         text += " on the common test set"
     if learns_alone(config):
-        return f"{text}, each alone: {ours}"
+        return f"{text}, each alone: {ours}", False
     text += f": {ours}"
     for other in sorted(others, key=lambda path: better_baseline(read_settings(path), config)):
         last = _read_honest(other, ranks, {*byzantine, *dead}, final=True)
@@ -268,8 +272,9 @@ def _describe_error(
         if (theirs.metric, len(theirs.values)) == (ours.metric, len(ours.values)) and has_ended(other, last):
             better = better_baseline(read_settings(other), config)
             text += f"; each alone: {theirs} ({other})"
-            return f"{text}; a fairer baseline is {better}" if better else text
-    return text
+            has_lost = sum(ours.values) > _LOST * sum(theirs.values)
+            return f"{text}; a fairer baseline is {better}" if better else text, has_lost
+    return text, False
 
 
 def _find_baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:

@@ -1,0 +1,21 @@
+"""The last lines of a run that has lost to learning alone name a way out, even before it has converged."""
+
+from tests.support import commands
+
+
+def run(options, folder):
+    done = commands.dmtl("run", "--topology", "complete", *options.split(), "--out", str(folder))
+    assert done.code == 0, done.stderr
+    return " ".join(done.stderr.split())
+
+
+def test_a_short_run_of_gossip_is_advised_more_rounds_and_the_automatic_strength(tmp_path):
+    output = run("--data produc --tasks 0-5 --algorithm laplacian --screen median --rounds 12", tmp_path)
+    assert "Try more --rounds. Try --algorithm laplacian:strength=auto" in output
+
+
+def test_a_network_that_loses_to_a_run_beside_it_is_advised_the_automatic_method(tmp_path):
+    network = "--data digits --partition shards --loss mlp:hidden=8 --ranks 5 --rounds 30"
+    assert "--algorithm auto" not in run(f"{network} --algorithm diffusion:0.1", tmp_path / "first")
+    run(f"{network} --algorithm local", tmp_path / "alone")
+    assert "--algorithm auto" in run(f"{network} --algorithm diffusion:0.1", tmp_path / "second")
