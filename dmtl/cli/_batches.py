@@ -19,12 +19,15 @@ __all__ = ["describe_batches"]
 
 _TRIAL_ROUNDS = 4
 """Only running a component shows whether it can be batched. After so many rounds the batches have settled."""
+_LARGEST_TRIAL = 2**18
+"""The most training rows times parameters, of all ranks together, with which these rounds take no noticeable time."""
+_UNTRIED = "unknown for the batched nodes: this check trains no tasks of their size. Run with DMTL_BATCHING=verbose"
 _MOST_LINES = 8
 
 
-def describe_batches(plan: Plan) -> list[Line]:
-    """Return what would fall back to single tasks if one process had all of them."""
-    fallbacks = _find_fallbacks(plan)
+def describe_batches(plan: Plan, size: int) -> list[Line]:
+    """Return what would fall back to single tasks if one process had all; ``size`` is their rows times parameters."""
+    fallbacks = _find_fallbacks(plan, size <= _LARGEST_TRIAL)
     shown = fallbacks[:_MOST_LINES]
     if len(fallbacks) > len(shown):
         shown.append(f"and {len(fallbacks) - len(shown)} more, which DMTL_BATCHING=verbose prints")
@@ -32,7 +35,7 @@ def describe_batches(plan: Plan) -> list[Line]:
 
 
 @np.errstate(all="ignore")  # Malicious messages may hold anything.
-def _find_fallbacks(plan: Plan) -> list[str]:
+def _find_fallbacks(plan: Plan, is_small: bool) -> list[str]:
     if plan.steps_jointly:
         return []
     if not batching_enabled():
@@ -44,7 +47,10 @@ def _find_fallbacks(plan: Plan) -> list[str]:
     nodes = plan.nodes(range(plan.topology.size))
     with collect_fallbacks() as fallbacks:
         try:
-            if form_batches(nodes):
+            has_batches = bool(form_batches(nodes))
+            if has_batches and not is_small:
+                fallbacks.append(_UNTRIED)
+            elif has_batches:
                 states: Sequence[NodeState] = [node.start() for node in nodes]
                 network = connect_nodes(nodes, states)
                 for _ in range(min(_TRIAL_ROUNDS, plan.config.rounds)):

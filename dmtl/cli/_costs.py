@@ -16,7 +16,16 @@ from dmtl.experiment.placement import divided
 from dmtl.experiment.plan import Plan
 from dmtl.results.checkpoints import checkpoint, flatten
 
-__all__ = ["Share", "host_lines", "measure", "memory_lines", "share_lines", "start_lines", "traffic_lines"]
+__all__ = [
+    "Share",
+    "host_lines",
+    "measure",
+    "measure_all",
+    "memory_lines",
+    "share_lines",
+    "start_lines",
+    "traffic_lines",
+]
 
 WITH_MPI = 1.3
 """processor time of a rank's start with MPI over that without"""
@@ -35,16 +44,36 @@ class Share(NamedTuple):
     sent: int
     """to all neighbours in one round; on a time-varying graph the mean of the first 200"""
     mailbox: int
-    state: int
+    state: int | None
+    """None where it was not measured"""
     data: int
     """the local rows, without the data set that they come from"""
 
 
-def measure(plan: Plan, rank: int) -> Share:
+def measure_all(plan: Plan) -> list[Share]:
+    """Return the costs of all ranks, with the states of those few whose rows or neighbours are the fewest or most.
+
+    A state exists only once a node has started, for which many methods fit the rank's own rows.
+    """
+    ranks = range(plan.topology.size)
+    shares = [measure(plan, rank, with_state=False) for rank in ranks]
+    orders = (
+        sorted(ranks, key=lambda rank: (shares[rank].mailbox, shares[rank].training, shares[rank].data)),
+        sorted(ranks, key=lambda rank: (shares[rank].training, shares[rank].mailbox, shares[rank].data)),
+    )
+    for rank in sorted({order[end] for order in orders for end in (0, -1)}):
+        shares[rank] = measure(plan, rank)
+    return shares
+
+
+def measure(plan: Plan, rank: int, with_state: bool = True) -> Share:
     """Make the node of a rank and return its costs."""
     node = plan.node(rank)
     data = plan.dataset(rank)
-    kept = checkpoint(node.start())._replace(received=())  # Received messages count with the mailbox.
+    state_bytes = None
+    if with_state:
+        state = checkpoint(node.start())._replace(received=())  # Received messages count with the mailbox.
+        state_bytes = sum(array.nbytes for array in flatten(state).values())
     rounds = max(1, min(plan.config.rounds, 200))
     return Share(
         rows=len(plan.rows[rank]),
@@ -54,7 +83,7 @@ def measure(plan: Plan, rank: int) -> Share:
         message_bytes=node.message_bytes,
         sent=node.bytes_sent(rounds) // rounds,
         mailbox=(1 + len(node.view.sources) + len(node.view.targets)) * node.message_bytes,
-        state=sum(array.nbytes for array in flatten(kept).values()),
+        state=state_bytes,
         data=_count_bytes(data),
     )
 
@@ -106,12 +135,13 @@ def host_lines(plan: Plan, shares: Sequence[Share], hosts: int) -> list[Line]:
 def memory_lines(pool: Pool, shares: Sequence[Share]) -> list[Line]:
     """Return the section of ``dmtl check`` about memory; every rank reads the whole data set and takes its rows."""
     pool_bytes = _count_bytes(pool)
+    measured = [(share, share.state) for share in shares if share.state is not None]
     return [
         _size_line("mailbox", [share.mailbox for share in shares]),
-        _size_line("state", [share.state for share in shares]),
+        _size_line("state", [state for _, state in measured]),
         _size_line("local_data", [share.data for share in shares]),
         Line("whole_data_set", pool_bytes, format_bytes(pool_bytes)),
-        _size_line("total", [share.mailbox + share.state + share.data + pool_bytes for share in shares]),
+        _size_line("total", [share.mailbox + state + share.data + pool_bytes for share, state in measured]),
     ]
 
 

@@ -19,7 +19,7 @@ from dmtl._inputs.text import list_some
 from dmtl.cli._batches import describe_batches
 from dmtl.cli._conditions import condition_lines
 from dmtl.cli._console import Line, json_of, print_json, print_sections
-from dmtl.cli._costs import Share, host_lines, measure, memory_lines, share_lines, start_lines, traffic_lines
+from dmtl.cli._costs import Share, host_lines, measure_all, memory_lines, share_lines, start_lines, traffic_lines
 from dmtl.cli._diagnosis import fault_check
 from dmtl.cli._disclosure import TITLE, read_site, run_lines, site_lines
 from dmtl.cli._programs import ompi_info, output
@@ -102,7 +102,7 @@ def _plan_alone(config: Config, ranks: int) -> Plan:
 
 def examine(plan: Plan, b: int | None = None, hosts: int = 1) -> dict[str, list[Line]]:
     """Return all sections of the report; ``b`` and ``hosts`` as in ``print_check``."""
-    shares = [measure(plan, rank) for rank in range(plan.topology.size)]
+    shares = measure_all(plan)
     return {
         "run": _run_lines(plan, shares),
         "decisions": [_decision_line(decision) for decision in plan.decisions],
@@ -112,7 +112,9 @@ def examine(plan: Plan, b: int | None = None, hosts: int = 1) -> dict[str, list[
         "traffic": [*traffic_lines(plan, shares), *(host_lines(plan, shares, hosts) if hosts > 1 else ())],
         "memory per rank (estimate, without Python and its libraries)": memory_lines(plan.pool, shares),
         "links and ranks": condition_lines(plan),
-        "batches of tasks in one process": describe_batches(plan),
+        "batches of tasks in one process": describe_batches(
+            plan, sum(share.training * share.parameters for share in shares)
+        ),
         "transport": _transport_lines(plan.topology.size),
     }
 

@@ -15,6 +15,7 @@ from dmtl.cli._resilience import capacity_anywhere, stands, verdict
 from dmtl.cli._rules import consensus_words, make_honest_graph
 from dmtl.cli.check import examine
 from dmtl.cli.topology import graph_lines
+from dmtl.core.node import Node
 from dmtl.core.types import Outbox
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
@@ -227,6 +228,23 @@ def test_the_traffic_is_that_of_the_nodes(method):
 
 def _bytes(outbox: Outbox, targets: int) -> int:
     return outbox.edges.nbytes if outbox.edges is not None else targets * sum(row.nbytes for row in outbox.common)
+
+
+@pytest.mark.parametrize("method", ["empirical-bayes", "laplacian"])
+def test_a_large_experiment_plays_no_round_and_starts_only_its_extreme_ranks(method, monkeypatch):
+    planned = plan(
+        load({"data": "synthetic:rows=150,features=200", "algorithm": method, "ranks": 16, "topology": "star"})
+    )
+    states = [measure(planned, rank).state for rank in (1, 0)]
+    start = Node.start
+    started = []
+    monkeypatch.setattr(Node, "start", lambda node: started.append(node.view.rank) or start(node))
+    monkeypatch.setattr(Node, "send", None)
+    sections = examine(planned)
+    assert sorted(started) == [0, 1]
+    assert json_of(sections["memory per rank (estimate, without Python and its libraries)"])["state"] == states
+    fallbacks = json_of(sections["batches of tasks in one process"])["falls_back"]
+    assert fallbacks, "an empty list would claim that all rounds are batched"
 
 
 def test_memory_is_that_of_the_arrays_of_a_run():
