@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from dataclasses import dataclass
+from functools import lru_cache
+from pathlib import Path
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
@@ -46,6 +49,9 @@ class Watch(Data):
 
     def load(self, ranks: int, seed: int) -> Pool:
         path = installed_file("watch", "seglearn", "seglearn", "data/watch_dataset.npy")
+        return deepcopy(_read_once(self, path))
+
+    def _read(self, path: Path) -> Pool:
         # a pickle may run code, but this one is part of an installed package, which may do so anyway
         raw = np.load(path, allow_pickle=True).item()
         parts = [self._describe(recording) for recording in raw["X"]]
@@ -73,6 +79,26 @@ class Watch(Data):
         return _features(sliding_window_view(channels, size, axis=0)[::hop])
 
 
+@lru_cache(maxsize=1)
+def _read_once(watch: Watch, path: Path) -> Pool:
+    """Return the rows of the last settings again, because their features take longer than a short run."""
+    return watch._read(path)
+
+
+def _list_quartiles(windows: Mat) -> list[Mat]:
+    """Return minimum, quartiles and maximum of each window, with the bits of ``np.quantile``, which is far slower."""
+    ordered = np.sort(windows, axis=-1)
+    last = windows.shape[-1] - 1
+    quartiles = []
+    for quarters in range(5):
+        position, remainder = divmod(quarters * last, 4)
+        share = remainder / 4
+        lower = ordered[..., position]
+        upper = ordered[..., min(position + 1, last)]
+        quartiles.append(lower + (upper - lower) * share if share < 0.5 else upper - (upper - lower) * (1 - share))
+    return quartiles
+
+
 def _features(windows: Mat) -> Mat:
     """Return (w, 111) statistics of windows (w, 8, s)."""
     size = windows.shape[-1]
@@ -85,7 +111,7 @@ def _features(windows: Mat) -> Mat:
     statistics = (
         mean,
         std,
-        *np.quantile(windows, (0.0, 0.25, 0.5, 0.75, 1.0), axis=-1),
+        *_list_quartiles(windows),
         np.abs(np.diff(windows, axis=-1)).mean(axis=-1),
         np.sqrt((windows**2).mean(axis=-1)),
         (square * unit).mean(axis=-1),

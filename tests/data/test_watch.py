@@ -82,3 +82,17 @@ def test_loading_imports_neither_seglearn_nor_scikit_learn(pool: Pool) -> None:
     )
     has_digits = str(find_spec("sklearn") is not None)
     assert subprocess.run([sys.executable, "-c", code, has_digits], check=False).returncode == 0
+
+
+@pytest.mark.parametrize("size", [5, 50, 51, 52, 100])
+def test_the_quartiles_have_the_bits_with_which_stored_runs_were_hashed(size: int) -> None:
+    windows = np.random.default_rng(0).standard_normal((30, 8, size))
+    quartiles = np.concatenate(np.quantile(windows, (0.0, 0.25, 0.5, 0.75, 1.0), axis=-1), axis=1)
+    np.testing.assert_array_equal(_features(windows)[:, 16:56], quartiles)
+
+
+def test_a_second_load_computes_no_features_and_shares_no_array(pool: Pool, monkeypatch) -> None:
+    Watch(step=3.0).load(10, 0).x[:] = 0
+    monkeypatch.setattr("dmtl.data.watch._features", None)
+    np.testing.assert_array_equal(Watch(step=3.0).load(10, 0).x, pool.x)
+    assert pool.x.any()
