@@ -106,6 +106,15 @@ class _Features(NamedTuple):
         return self.x.T @ r - self.mean * r.sum() if is_sparse(self.x) else (self.x - self.mean).T @ r
 
 
+def _weigh_kernel(kernel: Mat, weights: Vec, bias: bool) -> Mat:
+    """Return the ``product`` ZZ' (m, m) for these ``weights``, given the ``kernel``, which is that for equal ones."""
+    shares = bias * weights / weights.sum()
+    along = kernel @ shares
+    roots = np.sqrt(weights)
+    weighted: Mat = (kernel - along - (along - along @ shares)[:, None]) * np.outer(roots, roots)
+    return weighted
+
+
 def _weighted_moments(x: Any, weights: Vec) -> tuple[Vec, Vec]:
     """Return the weighted mean and variance of each column; the variance of a constant one is 0."""
     shares = weights / weights.sum()
@@ -193,6 +202,7 @@ class ClassTask(LinearTask, Smooth, Likelihood):
             l2 = features.spread / (self._score_variance * ratio * rows)
             return replace(task.with_ridge(l2, free / rows), smoothness=self.smoothness + max(l2, free / rows))
 
+        kernel = features.product(np.ones(rows)) if rows < features.x.shape[1] else None
         log_evidence: list[float] = []
         models: list[Vec] = [np.zeros(self.dim)]
         for ratio in _CLASS_RATIOS:
@@ -201,8 +211,13 @@ class ClassTask(LinearTask, Smooth, Likelihood):
             weights, summed = task._bends(w)
             classes = np.maximum(np.linalg.eigvalsh(summed), 0.0)
             weights = np.maximum(weights, np.finfo(np.float64).tiny)
-            values = np.maximum(np.linalg.eigvalsh(features.product(weights)), 0.0)
-            volume = np.log1p(np.outer(values, classes / weights.sum()) / (rows * task.settings.l2)).sum()
+            product = features.product(weights) if kernel is None else _weigh_kernel(kernel, weights, bias)
+            if kernel is not None and len(classes) == 1:
+                factor = classes[0] / (weights.sum() * rows * task.settings.l2)
+                volume = np.linalg.slogdet(np.eye(rows) + factor * product).logabsdet
+            else:
+                values = np.maximum(np.linalg.eigvalsh(product), 0.0)
+                volume = np.log1p(np.outer(values, classes / weights.sum()) / (rows * task.settings.l2)).sum()
             volume += bias * np.log1p(classes / free).sum()
             log_evidence.append(float(-rows * task.loss(w) - volume / 2))
             ratios = _CLASS_RATIOS[: len(log_evidence)]

@@ -90,6 +90,8 @@ class Seals:
         self._method = method
         self._announcements: list[bytes] = []
         self._run = b""
+        self._verified: set[bytes] = set()
+        """The keys, signatures and messages that have passed, so that the ranks of a process check each once."""
         self.origins: frozenset[int] = frozenset()
         """The ranks that have announced a seal."""
 
@@ -131,11 +133,15 @@ class Seals:
         from cryptography.exceptions import InvalidSignature
         from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+        message = self._run + self._digest(letter)
+        claim = seal[HASH_BYTES:] + message + letter.signature
+        if claim in self._verified:
+            return True
         try:
-            key = Ed25519PublicKey.from_public_bytes(seal[HASH_BYTES:])
-            key.verify(letter.signature, self._run + self._digest(letter))
+            Ed25519PublicKey.from_public_bytes(seal[HASH_BYTES:]).verify(letter.signature, message)
         except (InvalidSignature, ValueError):
             return False
+        self._verified.add(claim)
         return True
 
     def _digest(self, letter: Letter) -> bytes:

@@ -10,17 +10,18 @@ George and McCulloch, "Variable selection via Gibbs sampling", JASA 88, 1993.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms._auto.wide._candidates import Family
+from dmtl.algorithms._auto.wide._candidates import Family, Support, make_plain_family
 from dmtl.algorithms._auto.wide._rows import Rows
 from dmtl.core.types import Block, Mat, Vec
 
-__all__ = ["Average", "average_priors", "merge_families"]
+__all__ = ["Average", "average_priors", "merge_supports"]
 
 SPREADS = np.geomspace(0.003, 3e4, 13)
 """variances that v adds to a score, over that of the noise"""
@@ -154,19 +155,16 @@ class _Table:
         return components
 
 
-def merge_families(rows: Rows, families: Sequence[Family]) -> Family:
-    """Return the most probable of some ``families`` without directions, with the posterior weight of them all."""
+def merge_supports(rows: Rows, supports: Sequence[Support]) -> Family:
+    """Return the family of the most probable of some ``supports``, with the posterior weight of them all."""
     logs = []
-    for family in families:
-        stretches = SPREADS[:, None] * family.values
-        explained = stretches / (1 + stretches) @ np.square(family.basis.T @ rows.y).sum(axis=1)
-        volumes = rows.y.shape[1] * np.log1p(stretches).sum(axis=1)
-        log_evidence = rows.estimate_noise(rows.squares - explained)[1] - volumes / 2
+    for support in supports:
+        explained, log_determinants = rows.explain(support.columns, support.variances, SPREADS)
+        log_evidence = rows.estimate_noise(rows.squares - explained)[1] - rows.y.shape[1] * log_determinants / 2
         logs.append(np.logaddexp.reduce(_LOG_SPREAD_PRIOR.ravel() + log_evidence))
-    best = families[int(np.argmax(logs))]
-    (directions,) = best.directions
+    best = supports[int(np.argmax(logs))]
     weight = float(np.exp(np.array(logs) - max(logs)).sum())
-    return best._replace(directions=[directions._replace(probability=weight * directions.probability)])
+    return make_plain_family(rows, best._replace(probability=weight * best.probability))
 
 
 def average_priors(rows: Rows, families: Sequence[Family], rng: np.random.Generator, has_own: bool = True) -> Average:
@@ -270,29 +268,38 @@ class _OwnFeatures:
         log_odds = y.shape[1] / 2 * np.log(variances / self._slabs) - np.log(len(SLABS) * len(self._eligible))
         total = np.zeros((len(pool), y.shape[1]))
         logs = np.empty(variances.size + 1)
-        has_changed = True
-        for slot, place in enumerate(pool.searchsorted(self._features).tolist()):
-            if self.sizes[slot, 0]:
-                residuals += columns[:, place, None] * self.sizes[slot]
+        gains = variances / 2
+        is_filled = (self.sizes[:, 0] != 0).tolist()
+        used = sum(is_filled)
+        slot = 0
+        while slot < len(is_filled):
+            if is_filled[slot]:
+                residuals += columns[:, pool.searchsorted(self._features[slot]), None] * self.sizes[slot]
                 self.sizes[slot] = 0
-                has_changed = True
-            if has_changed:  # Otherwise this slot has the distribution of the last one.
-                used = np.count_nonzero(self.sizes[:, 0])
-                products = solved @ residuals
-                logs[:-1] = (log_odds + variances * np.vecdot(products, products) / 2).ravel()
-                logs[-1] = np.log((len(self.sizes) - used) / (used + _NEW_FEATURE))
-                weights = np.exp(logs - logs.max())
-                sums = weights.cumsum()
-                mean = (weights[:-1].reshape(variances.shape) * variances).sum(axis=0)[:, None] * products / sums[-1]
-            total += mean
-            choice = _draw(sums, rng)
-            has_changed = choice < variances.size
-            if has_changed:
+                used -= 1
+            products = solved @ residuals
+            logs[:-1] = (log_odds + gains * np.vecdot(products, products)).ravel()
+            logs[-1] = math.log((len(is_filled) - used) / (used + _NEW_FEATURE))
+            weights = np.exp(logs - logs.max())
+            sums = weights.cumsum()
+            filled_weight, whole_weight = sums[-2:].tolist()
+            # As long as slots stay empty, the next empty one has the same distribution.
+            first_slot = slot
+            position = rng.random() * whole_weight
+            while position > filled_weight and slot + 1 < len(is_filled) and not is_filled[slot + 1]:
+                slot += 1
+                position = rng.random() * whole_weight
+            factors = (weights[:-1].reshape(variances.shape) * variances).sum(axis=0)
+            total += (factors * ((slot + 1 - first_slot) / whole_weight))[:, None] * products
+            if position <= filled_weight:
+                choice = int(sums.searchsorted(position))
                 chosen = choice % len(pool)
                 variance = variances.flat[choice]
                 self._features[slot] = pool[chosen]
                 self.sizes[slot] = variance * products[chosen] + np.sqrt(variance) * rng.standard_normal(y.shape[1])
                 residuals -= columns[:, chosen, None] * self.sizes[slot]
+                used += 1
+            slot += 1
         self.scores = y - residuals
         return total, columns @ total
 

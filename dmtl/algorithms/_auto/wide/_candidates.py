@@ -21,8 +21,10 @@ from dmtl.core.types import Block, Mat, Vec
 __all__ = [
     "Directions",
     "Family",
+    "Support",
     "add_directions",
     "estimate_relevance",
+    "make_plain_family",
     "normalise",
     "propose_alone",
     "propose_directions",
@@ -64,6 +66,14 @@ class Family(NamedTuple):
     directions: list[Directions]
 
 
+class Support(NamedTuple):
+    """A prior without directions, before its decomposition."""
+
+    columns: NDArray[np.intp]
+    variances: Vec
+    probability: float
+
+
 def normalise(vectors: Mat) -> Mat:
     """Return ``vectors`` (..., p) with the length 1, or 0."""
     unit: Mat = vectors / (np.linalg.norm(vectors, axis=-1, keepdims=True) + TINY)
@@ -73,8 +83,9 @@ def normalise(vectors: Mat) -> Mat:
 def propose_alone(rows: Rows) -> list[Family]:
     """Return the ridge on the agreed scale of the features, and that on the rank's own, which nobody can distort."""
     columns = np.flatnonzero(rows.power)
-    agreed = _make_plain_family(rows, np.arange(len(rows.power)), rows.damping, 0.45)
-    return [agreed, _make_plain_family(rows, columns, 1 / rows.power[columns], 0.05)]
+    agreed = _make_support(rows, np.arange(len(rows.power)), rows.damping, 0.45)
+    own = _make_support(rows, columns, 1 / rows.power[columns], 0.05)
+    return [make_plain_family(rows, agreed), make_plain_family(rows, own)]
 
 
 def propose_directions(rows: Rows, ridge: Family, models: Block, probability: float) -> Family:
@@ -102,7 +113,7 @@ def propose_directions(rows: Rows, ridge: Family, models: Block, probability: fl
     return ridge._replace(models=stacked, directions=directions)
 
 
-def propose_supports(rows: Rows, z_scores: Mat) -> Iterator[list[Family]]:
+def propose_supports(rows: Rows, z_scores: Mat) -> Iterator[list[Support]]:
     """Yield for each size the priors by which the task uses only features with large ``z_scores`` (k, p) elsewhere.
 
     Their probabilities sum to 1.
@@ -110,14 +121,14 @@ def propose_supports(rows: Rows, z_scores: Mat) -> Iterator[list[Family]]:
     sizes = [size for size in SUPPORT_SIZES if 2 * size < len(rows.power)]
     rankings = [(scores, np.argsort(-scores, kind="stable")) for scores in _rank_features(z_scores)]
     for size in sizes:
-        families = []
+        supports = []
         for scores, order in rankings:
             columns = order[: 4 * size]
             inclusion = expit(scores[columns] - scores[order[size - 1 : size + 1]].mean())
             if inclusion @ rows.power[columns] > 1e-100:
-                families.append(_make_plain_family(rows, columns, inclusion, 1 / (len(rankings) * len(sizes))))
-        if families:
-            yield families
+                supports.append(_make_support(rows, columns, inclusion, 1 / (len(rankings) * len(sizes))))
+        if supports:
+            yield supports
 
 
 def estimate_relevance(z_scores: Mat) -> Vec:
@@ -140,8 +151,13 @@ def add_directions(rows: Rows, supports: list[Family], models: Block, probabilit
     return families
 
 
-def _make_plain_family(rows: Rows, columns: NDArray[np.intp], variances: Vec, probability: float) -> Family:
-    variances = variances / (variances @ rows.power[columns])
+def _make_support(rows: Rows, columns: NDArray[np.intp], variances: Vec, probability: float) -> Support:
+    return Support(columns, variances / (variances @ rows.power[columns]), probability)
+
+
+def make_plain_family(rows: Rows, support: Support) -> Family:
+    """Return the family that has this one prior."""
+    columns, variances, probability = support
     nothing = np.zeros((1, len(columns), rows.y.shape[1]))
     directions = [Directions(probability, np.zeros((1, 1, 1)))]
     return Family(columns, variances, *rows.decompose(columns, variances), nothing, directions)

@@ -15,7 +15,7 @@ from typing import NamedTuple
 import numpy as np
 from scipy.special import expit
 
-from dmtl.algorithms._auto.wide._averaging import Average, average_priors, merge_families
+from dmtl.algorithms._auto.wide._averaging import Average, average_priors, merge_supports
 from dmtl.algorithms._auto.wide._candidates import (
     Family,
     add_directions,
@@ -172,7 +172,7 @@ class Judge:
             models = np.zeros_like(models[:1])
             if not len(z_scores):
                 return []
-        supports = [merge_families(self.rows, families) for families in propose_supports(self.rows, z_scores)]
+        supports = [merge_supports(self.rows, of_size) for of_size in propose_supports(self.rows, z_scores)]
         sparse = add_directions(self.rows, supports, models, share / 4)
         return [propose_directions(self.rows, self._alone[0], models, share / (4 if sparse else 2)), *sparse]
 

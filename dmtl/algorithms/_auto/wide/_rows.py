@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 from scipy.linalg import helmert
+from scipy.linalg.lapack import dormqr, dptsv, dsytrd
 from scipy.optimize import minimize
 from scipy.special import log_softmax
 
@@ -114,6 +115,19 @@ class Rows(NamedTuple):
         values, vectors = np.linalg.eigh(self._compute_kernel(self._select(columns) * np.sqrt(variances)))
         return np.maximum(values, 0), vectors
 
+    def explain(self, columns: NDArray[np.intp], variances: Vec, spreads: Vec) -> tuple[Vec, Vec]:
+        """Return y'(I - M^-1)y and log det M, for M = I + s X diag(variances) X' and each s of the ``spreads``.
+
+        X are these ``columns``. A tridiagonal form serves all spreads, in a fifth of the time of ``decompose``.
+        """
+        if len(columns) < len(self.y):
+            x = self.take(columns) * np.sqrt(variances)
+            products, log_determinants = _solve_shifted(x.T @ x, x.T @ self.y, spreads)
+            return spreads * products, log_determinants
+        kernel = self._compute_kernel(self._select(columns) * np.sqrt(variances))
+        products, log_determinants = _solve_shifted(kernel, self.y, spreads)
+        return np.vdot(self.y, self.y) - products, log_determinants
+
     def invert_ridge(self) -> tuple[Mat, float]:
         """Return (X damping X' + ridge)^-1 (n, n), and the share of a random model's variance that it recovers."""
         kernel = self._compute_kernel(self.x * np.sqrt(self.damping))
@@ -166,6 +180,24 @@ class Rows(NamedTuple):
         unspanned = 1 - self.invert_ridge()[1] if self.power.any() else 0.0
         seen = np.square(self.predict(slopes)).sum() + self.total_weight * level @ level
         return float(seen / (self.dof + self.has_intercept) + unspanned * self.power @ np.vecdot(slopes, slopes))
+
+
+def _solve_shifted(matrix: Mat, vectors: Mat, factors: Vec) -> tuple[Vec, Vec]:
+    """Return tr(V'M^-1 V) and log det M for M = I + s ``matrix`` and each s of the ``factors``; V are ``vectors``."""
+    if len(matrix) > 1:
+        reflectors, diagonal, beside, scales, _ = dsytrd(matrix.T, lower=True, lwork=32 * len(matrix))
+        rotated = vectors.copy()
+        rotated[1:] = dormqr("L", "T", reflectors[1:, :-1], scales, vectors[1:], lwork=vectors.shape[1])[0]
+        # The systems of all factors are the blocks of one.
+        diagonals = 1 + np.outer(factors, diagonal).ravel()
+        couplings = np.outer(factors, np.append(beside, 0.0)).ravel()[:-1]
+        pivots, _, solved, failure = dptsv(diagonals, couplings, np.tile(rotated, (len(factors), 1)))
+        if not failure:
+            products = solved.reshape(len(factors), -1) @ rotated.ravel()
+            return products, np.log(pivots).reshape(len(factors), -1).sum(axis=1)
+    values, axes = np.linalg.eigh(matrix)
+    stretches = 1 + np.outer(factors, np.maximum(values, 0))
+    return 1 / stretches @ np.square(axes.T @ vectors).sum(axis=1), np.log(stretches).sum(axis=1)
 
 
 def read_rows(task: Likelihood, local_model: Vec, counts_repeats: bool = True) -> Rows:
