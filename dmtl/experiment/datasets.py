@@ -701,7 +701,7 @@ class _BaselineData(Datasets):
             self._agree_on_population()
         is_secret = self.local_rows_only and not (self.own and self.own.has_whole_table)
         if self.own and (self.run.config.standardise == "common" or not is_secret):
-            self.own.send_numbers_ahead(_BASELINE_TOPIC, self._describe_features)
+            self.own.send_ahead(_BASELINE_TOPIC, self._encode_features)
 
     @property
     def has_scale(self) -> bool:
@@ -715,10 +715,26 @@ class _BaselineData(Datasets):
     @once
     def _gather_feature_statistics(self) -> list[Statistics]:
         if self.own and self._has_answers:
-            # Sums of unaligned numbers can have other last bits, so the received arrays are copied.
-            answers = self.own.ask_numbers(_BASELINE_TOPIC, self._describe_features)
-            return [Statistics(*map(np.array, answer)) for answer in answers]
-        return [self._describe_features(rank) for rank in range(len(self.rows))]
+            answers = self.own.ask(_BASELINE_TOPIC, self._encode_features, bytes)
+        else:
+            answers = [*map(self._encode_features, range(len(self.rows)))]
+        return [self._decode_features(rank, answer) for rank, answer in enumerate(answers)]
+
+    def _is_known_to_run(self, rank: int) -> bool:
+        """Return whether the run itself gathers the true statistics of all training rows of a rank."""
+        config = self.run.config
+        return config.standardise == "common" and not (config.held_out or self.run._falsifies_scales(rank))
+
+    def _encode_features(self, rank: int) -> bytes:
+        return b"" if self._is_known_to_run(rank) else np.array(self._describe_features(rank), np.float64).tobytes()
+
+    def _decode_features(self, rank: int, answer: bytes) -> Statistics:
+        if self._is_known_to_run(rank):
+            return self.run._gather_feature_statistics()[rank]
+        if len(answer) != 2 * self.pool.x.shape[1] * np.dtype(np.float64).itemsize:
+            raise ConfigError(f"rank {rank} has other features than this one. Give all ranks the same columns.")
+        # Sums of unaligned numbers can have other last bits, so the received numbers are copied.
+        return Statistics(*np.frombuffer(answer, np.float64).reshape(2, -1).copy())
 
     def _describe_features(self, rank: int) -> Statistics:
         if not self._ignores_gaps(rank):
@@ -735,10 +751,6 @@ class _BaselineData(Datasets):
     def parts(self) -> Callable[[int], NDArray[np.int64]]:
         """A function from a rank to the parts of its rows."""
         return super().parts if self.run.config.held_out else self.run.parts
-
-    @cached_property
-    def _unscaled_statistics(self) -> Callable[[int], Statistics]:
-        return super()._unscaled_statistics if self.run.config.held_out else self.run._unscaled_statistics
 
     def _agree_on_population(self) -> Population | None:
         return self.run._agree_on_population()
