@@ -57,9 +57,9 @@ class StudyResult:
     """
 
     warnings: tuple[str, ...]
-    _grid: Grid = field(kw_only=True)
-    _done: Mapping[str, Done] = field(kw_only=True)
-    _format: int = field(kw_only=True)
+    _grid: Grid = field(init=False)
+    _done: Mapping[str, Done] = field(init=False)
+    _format: int = field(init=False)
 
     @property
     def runs(self) -> Any:
@@ -242,7 +242,9 @@ def run_study(
     warnings = (*describe_failures(run.why for run in done.values()), *run_warnings)
     log_inferences(grid.describe_following(done))
     warn(warnings)
-    return StudyResult(warnings, _grid=grid._replace(settings=_keep_test_sets(grid)), _done=done, _format=number)
+    result = StudyResult(warnings)
+    vars(result).update(_grid=grid._replace(settings=_keep_test_sets(grid)), _done=done, _format=number)
+    return result
 
 
 def _keep_test_sets(grid: Grid) -> dict[str, dict[str, Any]]:

@@ -44,9 +44,10 @@ def measure_ranks(
     metrics: dict[int, dict[str, float]] = {rank: {} for rank in final}
     _add_class_scores(metrics, final, plan, "")
     _add_class_scores(metrics, unpersonalised, plan, "method_")
+    has_messages = any(node.message_shape[0] for node in nodes)
     honest = [state for state in states if state.view.rank not in plan.byzantine]
     with np.errstate(all="ignore"):  # A model under attack may overflow.
-        common = _measure_consensus(honest) | _measure_links(plan, observed)
+        common = _measure_consensus(honest) | _measure_links(plan, observed if has_messages else {})
     for state in honest:
         metrics[state.view.rank] |= common
     return metrics

@@ -290,16 +290,18 @@ def _arrange(table: Table, has_headings: bool, is_stacked: bool) -> str:
     groups = table.layout.group_of(settings)
     grouping = len(groups) if has_headings and settings[: len(groups)] == groups else 0
     columns = [_align_column(cells, is_stacked) for cells in zip(*_spell_cells(table), strict=True)]
-    lines = [[*settings[grouping:], *(_name_column(table, column) for column in table.columns)]]
+    heads = [_name_column(table, column) for column in table.columns]
+    widths = [max(len(head), len(column[0][0])) for head, column in zip(heads, columns, strict=True)]
+    lines = [[*settings[grouping:], *map(str.ljust, heads, widths)]]
     headings = {}
     for index, row in enumerate(table.rows):
         if grouping and (index == 0 or row[:grouping] != table.rows[index - 1][:grouping]):
             headings[len(lines)] = ", ".join(map(" ".join, zip(settings, row[:grouping], strict=False)))
         names = ["  " * bool(grouping) + row[grouping], *row[grouping + 1 :]]
         means, spreads = zip(*(column[index] for column in columns), strict=True)
-        lines.append([*names, *means])
+        lines.append([*names, *map(str.ljust, means, widths)])
         if "".join(spreads).strip():
-            lines.append([""] * len(names) + [*spreads])
+            lines.append([""] * len(names) + [*map(str.ljust, spreads, widths)])
     parts = []
     for part in aligned([[*map(texts.visible, line)] for line in lines], len(settings) - grouping).split("\n\n"):
         head, rule, *rows = part.splitlines()
@@ -372,7 +374,7 @@ def _latex(table: Table) -> str:
         start = _LATEX_SIGNS.get(sign, "")
         whole = f"{sign}: {text}" if sign and not start else text
         for line in wrap(whole, width, break_long_words=False, break_on_hyphens=False):
-            footnote = f"{start} {texts.latex(line)}".strip().replace(" +- ", r" $\pm$ ")
+            footnote = f"{start} {texts.latex(line)}".strip().replace("+-", r"$\pm$")
             lines.append(rf"\multicolumn{{{count}}}{{l}}{{\footnotesize {footnote}}} \\")
             start = ""
     return "\n".join([*lines, r"\end{tabular}", ""])

@@ -46,7 +46,7 @@ SEPARATE = ("algorithm", "attack", "screen")
 """kinds with a page for each component"""
 
 GROUPS = {
-    "Run a network": ("simulate", "Result", "plan", "Plan", "Config", "Topology"),
+    "Run a network": ("simulate", "Result", "run_study", "StudyResult", "plan", "Plan", "Config", "Topology"),
     "Trained models": ("load", "Trained"),
     "A training loop of your own": ("join", "spawn", "launch", "Peer", "lightning_callback", "trainer_callback"),
     "Estimators for scikit-learn": ("MultiTaskRegressor", "MultiTaskClassifier"),

@@ -50,8 +50,10 @@ def test_the_tables_of_runs_and_studies_name_their_test_set(tmp_path, test_set, 
     options = ["--data=synthetic:rows=20", "--ranks=3", "--rounds=2", f"--test-set={test_set}"]
     commands.dmtl("run", *options, f"--out={tmp_path / 'run'}")
     commands.dmtl("study", *options, "--over=topology=ring,star", "--seeds=1", "--jobs=1", f"--out={tmp_path / 'all'}")
-    for name in ("run", "all"):
-        assert sentence in " ".join(commands.dmtl("report", str(tmp_path / name)).stdout.split())
+    run, study = (" ".join(commands.dmtl("report", str(tmp_path / name)).stdout.split()) for name in ("run", "all"))
+    assert sentence in run
+    assert sentence in (tmp_path / "all" / "table-notes.txt").read_text()
+    assert (sentence in study) == (test_set == "common")
     csv = commands.dmtl("report", str(tmp_path / "all"), "--format", "csv").stdout
     assert (sentence in csv) == (test_set == "common")
 

@@ -16,6 +16,7 @@ import dmtl
 from dmtl.screens import Median
 from dmtl.study.runs import known
 from tests.support import commands
+from tests.support.pages import ROOT, blocks
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
 
@@ -50,6 +51,13 @@ def test_the_function_and_the_command_share_their_runs_their_table_and_their_fig
     assert study.summary("loss", **layout)["mean"].tolist() == [
         float(cell["mean"]) for cell in csv.DictReader(StringIO(report))
     ]
+
+
+def test_the_example_of_the_manual_runs(capsys):
+    page = blocks((ROOT / "docs/python.md").read_text("utf-8"))
+    code = next(block.text for block in page if "run_study(" in block.text)
+    exec(code.replace("rounds=60, seeds=3", "rounds=3, seeds=1"), {"dmtl": dmtl})
+    assert "byzantine=20%" in capsys.readouterr().out
 
 
 def test_frames_are_told_apart_by_their_cells_also_in_a_folder_that_is_used_again(tmp_path):

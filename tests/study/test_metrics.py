@@ -93,6 +93,10 @@ def test_a_support_vector_machine_has_the_auc_of_its_margins():
     assert "test_calibration_error" not in rows[0]
 
 
+def test_a_method_without_messages_has_no_trust():
+    assert "trust_honest" not in run_once("", {"algorithm": "local", "ranks": 3, "rounds": 2}).rows[0]
+
+
 def test_the_worst_auc_is_the_lowest_and_personalised_cells_show_that_of_the_method():
     write_table(0.1)
     run_study("--screen=median", "--over=personalise=false,true", "--seeds=1")
