@@ -11,12 +11,13 @@ import msgspec
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._defence.budget import choose_budget, list_open_budgets, with_budget
 from dmtl.experiment._rank_order import choose_rank_order, may_name_nodes
+from dmtl.experiment._scales import is_scale_part_of_model
 from dmtl.experiment.config import Config, load, true_format
 from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import describe_screen, make, make_screen
 from dmtl.experiment.stages.data import NATURAL
 from dmtl.experiment.stages.network import Network, Sites, network_of, network_on
-from dmtl.formats.table import FIRST_FORMAT_WITH_BEST_ALONE
+from dmtl.formats.table import FIRST_FORMAT_WITH_BEST_ALONE, FIRST_FORMAT_WITH_ONE_BASELINE
 from dmtl.network.weights import Graph
 from dmtl.results.baseline import BEST_ALONE, choose_baseline
 
@@ -42,6 +43,9 @@ def make_reference(raw: Mapping[str, Any], planned: Config | None = None) -> dic
     if baseline == BEST_ALONE and true_format(config) < FIRST_FORMAT_WITH_BEST_ALONE:
         # A stored study keeps its figures.
         baseline = {"algorithm": {"name": "local"}, "task": {**(config.task or {}), "l2": "auto"}}
+    has_free_scale = baseline == BEST_ALONE and not is_scale_part_of_model(config.task, config.features)
+    if has_free_scale and true_format(config) >= FIRST_FORMAT_WITH_ONE_BASELINE:
+        reference = {name: value for name, value in reference.items() if name not in ("standardise", "targets")}
     return reference | baseline
 
 

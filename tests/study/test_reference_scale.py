@@ -1,0 +1,12 @@
+"""A study's learning alone does not take over the scale of the cell beside it."""
+
+import pytest
+
+from dmtl.study._references import make_reference
+
+CELL = {"data": "produc", "tasks": "0-3", "algorithm": "laplacian"}
+
+
+@pytest.mark.parametrize("scale", ["own", "none"])
+def test_all_scales_have_one_reference(scale):
+    assert make_reference(CELL | {"standardise": scale}) == make_reference(CELL)
