@@ -32,6 +32,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import PreScreen
 from dmtl.data.pool import Poison
 from dmtl.experiment._defence.byzantine_count import parse_count
+from dmtl.experiment._stored_code import admit_stored_settings
 from dmtl.experiment.registry import BUILTIN, names
 from dmtl.experiment.specs import Given, Spec, describe, parse, parse_chain
 from dmtl.experiment.user_code import BASES, as_component
@@ -83,7 +84,10 @@ def gathered(flags: Mapping[str, Any], stored: Mapping[str, Any] | None = None) 
     file = numbered(read_file(os.fspath(path)), path) if path else {}
     if stored:
         file = {**overridden(stored, file), "format": stored["format"], "out": stored["out"]}
-    return combine(file, given, assignments)
+    settings = combine(file, given, assignments)
+    if path:
+        admit_stored_settings(Path(path), settings, overridden({}, given))
+    return settings
 
 
 def read_file(path: str) -> dict[str, Any]:
