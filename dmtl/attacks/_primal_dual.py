@@ -89,7 +89,9 @@ class Pull(_Aimed):
             self._split_folds(outbox[0], task).shape[1:]
         )
         draws[:, slopes:] = 0
-        mean_change = self._scale_to_trust(_filter_weak(draws[0], cast(Likelihood, task)), outbox[0], task)
+        if not memory.rows.size:  # The direction is the same in every round.
+            memory = TargetVectors(_filter_weak(draws[0], cast(Likelihood, task))[None])
+        mean_change = self._scale_to_trust(memory.rows[0], outbox[0], task)
         for row, source in targets:
             message = received[source].copy()
             common = self._split_folds(message, task)
