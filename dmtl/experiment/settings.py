@@ -86,7 +86,8 @@ def gathered(flags: Mapping[str, Any], stored: Mapping[str, Any] | None = None) 
         file = {**overridden(stored, file), "format": stored["format"], "out": stored["out"]}
     settings = combine(file, given, assignments)
     if path:
-        admit_stored_settings(Path(path), settings, overridden({}, given))
+        typed = overridden({"byzantine": 1}, given)  # An attack alone is valid if the file has the Byzantine ranks.
+        admit_stored_settings(Path(path), settings, typed)
     return settings
 
 
