@@ -182,7 +182,7 @@ def _choose_metric(results: Sequence[Result], asked: str) -> tuple[str, list[Not
     if asked:
         return asked if asked in measured(ended) else METRIC_SYNONYMS.get(asked, asked), []
     shares = [result.minority_share for result in ended if result.minority_share is not None]
-    if not shares or len(shares) < len(ended) or np.mean(shares) >= _RARE:
+    if not shares or np.mean(shares) >= _RARE:
         return "", []
     rarity = f"Only {100 * np.mean(shares):.2g} % of the test rows lie outside the most frequent class"
     if all(AUC in measured([result]) for result in ended):
@@ -214,7 +214,9 @@ def _tabulate(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
     # Only runs with a backdoor have its success. But a default must not leave out runs with another kind of target.
     if lacking and not (is_metric_given and layout.metric in names):
         where = ", ".join(f"{name}={value}" for name, value in lacking[0].settings.items())
-        raise ConfigError(f"runs with {where} have no {layout.metric!r}. The study has: {', '.join(names)}.")
+        is_unstored = layout.metric == AUC and not lacking[0].graph
+        remedy = " An earlier release stored no AUC, so repeat the study with another --out." * is_unstored
+        raise ConfigError(f"runs with {where} have no {layout.metric!r}. The study has: {', '.join(names)}.{remedy}")
     others = [name for name in over if name not in (*layout.rows, layout.columns)]
     candidates = defaultdict[tuple[Row, str], dict[str, _Sample]](lambda: defaultdict(dict))
     ended = [result for result in chosen if not result.failed]

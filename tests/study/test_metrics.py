@@ -8,6 +8,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from dmtl.core.errors import ConfigError
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan_for_runner
 from dmtl.results.report.metrics import summarise
@@ -75,9 +76,12 @@ def test_the_default_metric_is_the_auc_for_rare_classes(share, metric):
 def test_a_table_of_rare_classes_leaves_out_no_run_for_lack_of_an_auc():
     metrics = {"with": {"test_error": 0.1, "test_auc": 0.8}, "without": {"test_error": 0.2}}
     results = [Result({"task": name}, 0, {0: own}, {}, 0.0, minority_share=0.1) for name, own in metrics.items()]
+    results[1] = results[1]._replace(minority_share=None)  # as an earlier release stored it
     table = statistics.summarise(results, {"task": [*metrics]}, statistics.Layout(("task",)))
     assert [cell.mean for cell in table.cells.values()] == [0.1, 0.2]
     assert "error rates say little" in table.notes[0].text
+    with pytest.raises(ConfigError, match="repeat the study"):
+        statistics.summarise(results[1:], {"task": ["without"]}, statistics.Layout(("task",), metric="auc"))
 
 
 def test_a_support_vector_machine_has_the_auc_of_its_margins():
