@@ -61,3 +61,10 @@ def test_a_killed_worker_gives_one_sentence(tmp_path):
     with pytest.raises(TransportError, match=r"worker process of the study was killed.*--jobs.*again"):
         list(runs.compute({"key": {}}, tmp_path, 2, run=die))
     assert not runs.known(tmp_path)
+
+
+def test_jobs_of_mpi_ranks_share_the_cores_also_if_the_data_decide_their_ranks(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr("dmtl.cli.study.free_cores", lambda: 8)
+    monkeypatch.setattr("dmtl.cli.study.estimate", lambda *_: (1.0, 1))
+    start("--over", METHODS, "--mpi", "--jobs", "0", "--dry-run", "--out", str(tmp_path))
+    assert "2 side by side" in capsys.readouterr().err
