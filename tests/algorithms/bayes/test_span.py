@@ -98,3 +98,11 @@ def test_batches_single_nodes_and_a_resumed_run_have_equal_bits_and_a_dense_chec
         assert command(*WIDE, "--ranks", "8", "--rounds", "8", "--out", str(tmp_path / "dense")).code == 0
     assert command("run", "-q", "--resume", str(tmp_path / "dense"), "--rounds", "20").code == 0
     np.testing.assert_allclose(dmtl.load(tmp_path / "dense").models, whole, atol=1e-8)
+
+
+@pytest.mark.mpi
+def test_mpi_ranks_have_the_bits_of_the_simulation(shared_job, tmp_path):
+    options = [*WIDE, "--ranks", "4", "--rounds", "12", "--byzantine", "1", "--attack", "forge:aim=pull"]
+    shared_job(4, *options, "--out", str(tmp_path / "mpi"))
+    assert command(*options, "--out", str(tmp_path / "local")).code == 0
+    np.testing.assert_array_equal(dmtl.load(tmp_path / "mpi").models, dmtl.load(tmp_path / "local").models)

@@ -82,12 +82,14 @@ class _Table:
         self.bases: list[Mat] = []
         self.fitted: list[Mat] = []
         """(a, r) the share of each eigenvector of a family that v explains"""
+        self.scores: list[Mat] = []
+        """(n c, k) those of the records of each family"""
         self.priors: list[_Prior] = []
         self._parts: list[tuple[Mat, ...]] = []
         for family in families:
             self._add_family(family)
         merged = (np.concatenate(part, axis=-1) for part in zip(*self._parts, strict=True))
-        self.scores, self.solved, self.information, self.means, self.posterior_var, self._log_priors = merged
+        self.solved, self.information, self.means, self.posterior_var, self._log_priors = merged
         self._parts = []
         self._basis = np.hstack(self.bases)
         self._fitted = np.hstack(self.fitted)
@@ -122,12 +124,13 @@ class _Table:
             log_priors = np.log(probability / count) + _LOG_SPREAD_PRIOR - (log_determinant + volumes) / 2
             means = np.tile(is_mean * sizes, (len(SPREADS), rank))
             variance = 1 / (1 / strengths + information)
-            self._parts.append((scores @ rotated, solved @ rotated, information[:, 0], means, variance, log_priors))
+            self._parts.append((solved @ rotated, information[:, 0], means, variance, log_priors))
             first = self.priors[-1].span.stop if self.priors else 0
             for start in range(0, count * rank, rank):
                 span = slice(first + start, first + start + rank)
                 self.priors.append(_Prior(len(self.bases), span, rotated[..., start : start + rank]))
         self.bases.append(basis)
+        self.scores.append(scores)
         self.fitted.append(fitted)
 
     def weigh(self, y: Mat) -> tuple[Block, Block]:
@@ -191,7 +194,7 @@ def average_priors(rows: Rows, families: Sequence[Family], rng: np.random.Genera
         noise_var = noise_vars[spread, strength, index] * rows.dof * c / rng.chisquare(rows.dof * c)
         components = table.estimate_components(span, spread, strength, residuals)
         deviations = np.sqrt(noise_var * table.posterior_var[spread, strength, span])
-        directions = table.scores[spread, :, span]
+        directions = table.scores[family] @ combinations[spread]
         residuals = rows.y
         if has_own:
             common = directions @ (components + deviations * rng.standard_normal(len(components)))

@@ -115,7 +115,7 @@ class EmpiricalBayes(Algorithm[State]):
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,000 features; their l2
     and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,
     whatever ranks send. It does not estimate the effect of a column that is constant within each task; 'mixed-model'
-    does.
+    does. With fewer rows than features, a rank's time and memory grow in proportion to the features.
 
     Byzantine ranks: one of k neighbours has at most 1 / k of the force above, and in each of the twelve stages a
     false vote moves the mean of the votes by at most 0.3 / (k + 1) beyond the honest ones of that stage.
