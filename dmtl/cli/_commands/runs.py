@@ -109,7 +109,8 @@ class _PlotKind(click.Choice):  # type: ignore[type-arg]  # It is generic only i
 @click.option(
     "--metric",
     default="",
-    help="What to compare: loss, accuracy, disagreement, objective, bytes, rounds... Default: the test error.",
+    help="What to compare: loss, accuracy, auc, disagreement, objective, bytes, rounds... Default: the test error, or "
+    "in the table of a study of rare classes the AUC.",
 )
 @click.option("--format", "form", default="text", help="Of a study: text, markdown, latex, csv or json. Default: text.")
 @click.option(
