@@ -86,6 +86,7 @@ FURTHER_USES = (
     lambda run: run.predict(ROWS, "a new task", interval=0.9),
     lambda run: pickle.loads(pickle.dumps(run)).predict(ROWS, "s0"),
     lambda run: copy.deepcopy(run).predict(ROWS, "s0"),
+    lambda run: package.fit("rows.csv", target="y", task="site", config="run/config.toml", out="next"),
 )
 
 
