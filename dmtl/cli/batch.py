@@ -27,7 +27,7 @@ from dmtl._inputs.advice import entry_point
 from dmtl.cli._console import plural, say
 from dmtl.cli._schedulers import SCHEDULERS, Job, Scheduler, seconds
 from dmtl.cli._time_limit import RANK, run_until_stopped
-from dmtl.cli.options import confirm_code_in, reader
+from dmtl.cli.options import reader
 from dmtl.cli.study import count_runs, study_of
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.partition import MoreTasksError
@@ -299,7 +299,6 @@ def _script_of_study(
     if not jobs:
         arguments += ["--jobs", str(job.threads)]
     if names_code(repr(study)) and not given["trust_code"]:
-        confirm_code_in(study.fixed, study.over)
         arguments.append("--trust-code")
     about = [
         f"# {plural(runs, 'run')} of a study in {plural(parts, 'part')}. What is done stays: after a time limit or a "

@@ -190,7 +190,7 @@ def check_code(files: list[Path], typed: list[str], granted: bool, resumed: Path
         context.with_resource(asking_for_consent(trust.ask))
 
 
-def confirm_code_in(*settings: Mapping[str, Any]) -> bool:
+def confirm_code_in(settings: Mapping[str, Any]) -> bool:
     """Ask now for consent to the code in some settings, after ``check_code``, and return whether there is any.
 
     A command does so before it gives ``--trust-code`` to other processes, which have no terminal to ask on.
@@ -198,7 +198,7 @@ def confirm_code_in(*settings: Mapping[str, Any]) -> bool:
     from dmtl.experiment._stored_code import list_import_paths
     from dmtl.places import run_checks
 
-    import_paths = [import_path for part in settings for import_path in list_import_paths(part)]
+    import_paths = list_import_paths(settings)
     for import_path in import_paths:
         run_checks(import_path)
     return bool(import_paths)
