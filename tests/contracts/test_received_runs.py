@@ -63,6 +63,7 @@ COMMANDS = {
     "topology": ["run"],
     "reproduce": ["run"],
     "doctor": ["run"],
+    "fetch": ["run"],  # No data set has this name, so nothing is downloaded.
 }
 ROWS = np.zeros((2, 2))
 READ = (
