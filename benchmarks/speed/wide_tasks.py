@@ -9,7 +9,6 @@ start of their processes.
 
 from __future__ import annotations
 
-import contextlib
 import io
 import os
 import resource
@@ -18,6 +17,7 @@ import sys
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import redirect_stderr, redirect_stdout
 from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
@@ -72,20 +72,22 @@ def time_peer(path: Path) -> float:
     start = process_time()
     for number in np.unique(task):
         rows = (task == number) & ~is_test
-        LogisticRegressionCV(cv=3).fit(x[rows], y[rows])
+        if np.ptp(y[rows]):  # It refuses rows of a single class.
+            LogisticRegressionCV(cv=3).fit(x[rows], y[rows])
     return process_time() - start
 
 
 def time_run(options: Sequence[str]) -> float:
     """Return the processor seconds of ``dmtl run`` in this process, from reading the file to writing the folder."""
-    with TemporaryDirectory() as folder, contextlib.redirect_stdout(io.StringIO()):
+    with TemporaryDirectory() as folder, redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()):
         start = process_time()
         cli(["run", *options, *ONLY_TRAINING, "--out", f"{folder}/run"], standalone_mode=False)
         return process_time() - start
 
 
 def compare_with_peer(paths: dict[str, Path], byzantine: dict[str, list[int]], turns: int) -> Iterator[list[str]]:
-    """Yield a line for each run."""
+    """Yield a line for each run. Neither side is charged for its imports."""
+    time_run(["--data", "synthetic:rows=20,features=401,classes=2", "--algorithm", "auto", "--ranks", "4"])
     for name, method, attack in RUNS:
         options = ["--data", str(paths[name]), "--loss", LOSSES[name], *NETWORK, "--algorithm", method]
         if attack:
