@@ -17,11 +17,11 @@ from dmtl.experiment._situation import Situation
 from dmtl.experiment.config import Config
 from dmtl.experiment.termination import certifies
 
-__all__ = ["LOSSES", "can_personalise", "decide_personalising", "list_method_obstacles"]
+__all__ = ["LOSSES", "MOST_FEATURES", "can_personalise", "decide_personalising", "list_method_obstacles"]
 
 _NOTE = "--screen auto personalises each task's model at the end; --no-personalise turns that off."
 LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
-_MOST_FEATURES = 4000
+MOST_FEATURES = 4000
 _MOST_FEATURES_UNASKED = 1000
 """The last step decomposes a matrix of all pairs of features, which beyond this can take longer than the rounds."""
 
@@ -75,7 +75,7 @@ def _find_obstacle(config: Config, method: Method, situation: Situation) -> str:
         first_rows = next(rows)
         is_linear = bool(first_rows) and all(rows)
         features = first_rows.x.shape[1] if first_rows else 0
-    most_features = _MOST_FEATURES if config.personalise else _MOST_FEATURES_UNASKED
+    most_features = MOST_FEATURES if config.personalise else _MOST_FEATURES_UNASKED
     obstacles = {
         f"needs one of the losses {', '.join(LOSSES)}, and these tasks have another": not is_linear,
         **list_method_obstacles(method, config.algorithm["name"]),

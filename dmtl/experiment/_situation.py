@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
+from dmtl.algorithms.coupled.laplacian import learns_strength
 from dmtl.core.task import Task
 from dmtl.core.types import Mat, Method
 from dmtl.data.collective import Collective
@@ -42,4 +43,5 @@ class Situation(NamedTuple):
 
     def bind(self, method: Method) -> Method:
         """Return a method on the graph. On a directed one it stays unbound, and the checks refuse it if need be."""
-        return method if self.network.topology.directed else method._bind_to_graph(self.info)
+        stays_unbound = self.network.topology.directed and not learns_strength(method)
+        return method if stays_unbound else method._bind_to_graph(self.info)

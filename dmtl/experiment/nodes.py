@@ -24,7 +24,7 @@ from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen, View
-from dmtl.experiment._defence.bounds import starts_alone
+from dmtl.experiment._defence.bounds import has_learnt_strength, starts_alone
 from dmtl.experiment._defence.payload import find_payload
 from dmtl.experiment.checks import on_rank
 from dmtl.experiment.config import Config, true_format
@@ -118,6 +118,8 @@ class NodeFactory:
         """
         on_rank(self.algorithm, self.screen, task, rank, self.config, rank not in self.byzantine, self.compressor)
         method = self._central[rank] if self._is_central else self._with_common_step(task)
+        if has_learnt_strength(self.config):
+            method = self._with_shared_fits
         if not self.config.stop or certifies(self.config.stop):  # A bound on the optimality gap ends the run itself.
             return method
         key = id(method), method.message_shape(task), stochastic, trial  # This factory keeps the id valid.
@@ -149,7 +151,13 @@ class NodeFactory:
             skips_last_step=rank in self.byzantine and task.dim > AUTO_PARAMETERS,
             reads_models=self._payload is not Payload.OTHER,
             group_step=choose_group_step(true_format(self.config)),
+            keeps_model=has_learnt_strength(self.config),
         )
+
+    @cached_property
+    def _with_shared_fits(self) -> Algorithm[Any]:
+        """The gossip that learns its strength, with the same models of learning alone as the last step."""
+        return cast("Algorithm[Any]", replace(cast(Any, self.algorithm), local_fits=self.local_fits))
 
     @cached_property
     def _payload(self) -> Payload:

@@ -43,6 +43,7 @@ from dmtl.experiment._planners import find_planner
 from dmtl.experiment._rounds import agree_on_rounds, decide_rounds
 from dmtl.experiment._scales import decide_scales
 from dmtl.experiment._situation import Situation
+from dmtl.experiment._strength import decide_strength
 from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment.config import Config, Planning, true_format
 from dmtl.experiment.solvers import count_batches, decide_solver
@@ -181,6 +182,7 @@ def _plan_method(situation: Situation, settings: Settings, method: Method) -> Pl
     if not settings.config.compressor:  # It may have given way to the defence of this method.
         situation = situation._replace(network=situation.network._replace(compressor=None))
     settings = decide_personalising(settings, method, situation)
+    settings, method = decide_strength(settings, method, situation)
     if method is not situation.requested_method:
         settings = settings.spell_out(algorithm=describe("algorithm", method))
     settings, method = decide_step_size(settings, method, situation.data, count_batches(situation))

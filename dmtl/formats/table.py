@@ -20,6 +20,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_HONEST_RANK",
     "FIRST_FORMAT_WITH_KEPT_CLASSES",
     "FIRST_FORMAT_WITH_LASTING_PULL",
+    "FIRST_FORMAT_WITH_LEARNT_STRENGTH",
     "FIRST_FORMAT_WITH_LIMITED_WEIGHTS",
     "FIRST_FORMAT_WITH_MATCHED_CELLS",
     "FIRST_FORMAT_WITH_ONE_BASELINE",
@@ -86,6 +87,8 @@ FIRST_FORMAT_WITH_HELD_OUT_SCORES = 9
 """Before it, 'resilient-mtl' scored on the training rows of a fixed table, unless its settings said otherwise."""
 FIRST_FORMAT_WITH_FULL_FORWARDING = 10
 """Before it, wrappers hid from the screen how a method divides its rows, renormalises and counts its rounds."""
+FIRST_FORMAT_WITH_LEARNT_STRENGTH = 11
+"""Before it, ``--screen auto`` left the strength of 'laplacian' at 1."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from dmtl.experiment._defence._neural_screen import NETWORK_LOSSES
+from dmtl.experiment._strength import ADAPTIVE_LOSSES
 from dmtl.experiment.config import Planning
 from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_variant
 from dmtl.experiment.termination import certifies
@@ -21,8 +22,6 @@ _REMEDIES = dict.fromkeys(("dmtrl", "pmtl"), "a lower strength, which --tune cho
     "dsml": "dsml:threshold=0, which keeps all features"
 }
 _ONE_MODEL = next(family.members for family in FAMILIES["algorithm"] if family.name == "one model")
-_LOSSES_WITH_AUTO_STRENGTH = ("least-squares",)
-"""The losses for which ``laplacian:strength=auto`` is advised."""
 
 
 def advise_on_loss(config: Mapping[str, Any], is_attacked: bool, is_screened: bool, is_directed: bool = False) -> str:
@@ -42,7 +41,7 @@ def advise_on_strength(config: Mapping[str, Any], lacks_screen: bool = False) ->
     algorithm = config.get("algorithm", {})
     if algorithm.get("name") != "laplacian" or algorithm.get("strength") == "auto" or config.get("stream"):
         return ""
-    if (config.get("task") or {}).get("name") not in _LOSSES_WITH_AUTO_STRENGTH:
+    if (config.get("task") or {}).get("name") not in ADAPTIVE_LOSSES:
         return ""
     options = " --screen auto" * lacks_screen + " without --tune" * bool(config.get("tune"))
     return f"Try --algorithm laplacian:strength=auto{options}, which learns how much to take from the neighbours."

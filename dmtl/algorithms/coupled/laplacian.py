@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import ceil, sqrt
-from typing import ClassVar, Literal, NamedTuple, cast, get_args
+from typing import Any, Literal, NamedTuple, cast, get_args
 
 import numpy as np
 
@@ -17,9 +17,9 @@ from dmtl.core._decision import Circumstances, Decision, Notice
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.task import Proximable, Smooth
-from dmtl.core.types import Inbox, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Inbox, Method, Mix, Needs, Task, Vec, View
 
-__all__ = ["Laplacian", "State"]
+__all__ = ["Laplacian", "State", "learns_strength"]
 
 _Solver = Literal["auto", "fast", "gradient", "proximal"]
 
@@ -27,6 +27,7 @@ _STIFF = 100
 """L / rho from which on a proximal map by iteration pays: it costs some 40 gradients, and saves 9 rounds of 10"""
 _TRIAL, _SHORTEST = 12, 8
 """rounds in which the models follow a change of the settings at strength 1, and the least for weaker ones"""
+_ADAPTIVE_ROUNDS = 60
 _LOOSE = 1e-6
 """least rho, relative to L: a rank without neighbours or strength has none"""
 
@@ -79,30 +80,68 @@ class Laplacian(Accelerated[State], Accelerable):
     that of 'central-fista:penalty=(laplacian)'. Those of 'mocha', 'pmtl' and others have no factor w_kl, which with
     metropolis weights is 1 / (1 + the larger degree of k and l).
 
+    With strength=auto the ranks learn how much their tasks differ, and minimise no fixed objective. That takes 60
+    rounds, works with every screen and on directed graphs, and ignores the loss's l2. In round t a rank
+    1. screens the neighbours' proposals, which gives a centre c;
+    2. takes the median of their votes on two variances, those of a task's slopes and of its level around c;
+    3. computes its posterior mean x under that prior, and votes for the variances that its own rows suggest;
+    4. proposes about c + (x - c) / (1 + t / 20), so that honest proposals draw together.
+    Its result averages the x of all rounds and the model of 'local:best=true' by their evidence. That is no guarantee,
+    but --personalise limits the distance from the local model, and --screen auto chooses both where it can.
+    The setting serves least squares, logistic and softmax. Other losses, --stream and --private get strength=1 and a
+    warning. It is ours, and in neither paper.
+
     Differences from the papers: the regulariser's gradient is taken at the same point as that of the loss. The
     diffusion form takes it after the gradient step, and its limit is off by O(mu).
 
-    Message: z, or x without a momentum, f = 1.
+    Message: z, or x without a momentum, f = 1; with strength=auto the proposal and a vector with two votes, f = 2.
     Evgeniou, Micchelli and Pontil, "Learning multiple tasks with kernel methods", JMLR 6, 2005 (the regulariser);
     Nassif, Vlaski, Richard and Sayed, "Learning over multitask graphs", IEEE Open Journal of Signal Processing 1,
     2020 (on a network).
     """
 
-    strength: float = 1.0
-    """weight of the regulariser that couples neighbours, a number of at least 0: none makes their models equal"""
+    strength: float | Literal["auto"] = 1.0
+    """weight of the regulariser that couples neighbours, a number of at least 0; auto: learnt from the rows"""
     step_size: Schedule | None = None
     """mu; default: 1 / (L + 2 strength c), L the Lipschitz constant of the task's gradient"""
     solver: _Solver = "auto"  # type: ignore[assignment]
     """fast: with a momentum, where that is safe; proximal: local solves; gradient: gradient steps; auto: by the run"""
 
-    needs: ClassVar[Needs] = Needs.UNDIRECTED
-
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'laplacian' step_size")
         if self.solver not in get_args(_Solver):
             raise unknown("solver of 'laplacian'", self.solver, get_args(_Solver))
-        if not self.strength >= 0:
-            raise ConfigError(f"'laplacian' has strength={self.strength}. It must be at least 0.")
+        if self.strength != "auto" and (isinstance(self.strength, str) or not self.strength >= 0):
+            raise ConfigError(f"'laplacian' has strength={self.strength}. It must be at least 0, or auto.")
+        if self.strength == "auto" and (self.step_size is not None or self.solver in ("fast", "gradient")):
+            raise ConfigError(
+                "'laplacian' has strength=auto, which takes no gradient steps. Leave out step_size and solver."
+            )
+
+    @property
+    def needs(self) -> Needs:
+        """Links in both directions, without which the pulls are not the gradient of a regulariser."""
+        return Needs.NOTHING if self.strength == "auto" else Needs.UNDIRECTED
+
+    @property
+    def _default_rounds(self) -> int:  # type: ignore[override]
+        return _ADAPTIVE_ROUNDS if self.strength == "auto" else 0
+
+    @property
+    def _fixed_strength(self) -> float:
+        if self.strength == "auto":
+            raise ConfigError(
+                "'laplacian' has strength=auto, which needs a planned run of linear tasks. Use dmtl.simulate or "
+                "dmtl.plan, or give a number."
+            )
+        return self.strength
+
+    def _bind_to_graph(self, info: Any) -> Method:
+        if self.strength != "auto":
+            return self
+        from dmtl.algorithms.coupled._adaptive import AdaptiveGossip  # Other runs need not load it.
+
+        return AdaptiveGossip()
 
     @property
     def accelerated(self) -> bool:
@@ -110,6 +149,8 @@ class Laplacian(Accelerated[State], Accelerable):
         return self.solver == "fast" and self.step_size is None
 
     def _decide_solver(self, run: Circumstances) -> Decision:
+        if self.strength == "auto":
+            return Decision(SOLVER, "proximal", "with strength=auto a rank solves its local problem in each round.")
         is_wanted = self.solver == "proximal" or run.prefers_local_solves
         if not is_wanted or run.needs_gradients or self.step_size is not None:
             return Accelerable._decide_solver(self, run)
@@ -130,7 +171,8 @@ class Laplacian(Accelerated[State], Accelerable):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a step on the loss and the regulariser together."""
-        x, strength = state.x, self.strength * use_couplings(mix, inbox, view)
+        x = state.x
+        strength = self._fixed_strength * use_couplings(mix, inbox, view)
         if self.accelerated and state.ahead is not None:
             z = state.ahead
             return self._with_momentum(x, z, strength * (z - mix()), task, view)
@@ -151,7 +193,7 @@ class Laplacian(Accelerated[State], Accelerable):
         """Return rounds that grow as the root of the strength; more where steps may be short gradient steps."""
         if not (self.accelerated and isinstance(task, Proximable) and isinstance(task, Smooth)):
             return 0
-        rounds = max(_SHORTEST, _TRIAL * sqrt(self.strength))
+        rounds = max(_SHORTEST, _TRIAL * sqrt(self._fixed_strength))
         return ceil(rounds * (1 if warm else 1.5) * (1 if task.direct_prox else 4))
 
     def _with_momentum(self, x: Vec, z: Vec, pull: Vec, task: Task, view: View) -> State:
@@ -167,7 +209,13 @@ class Laplacian(Accelerated[State], Accelerable):
     def _metric(self, task: Task, view: View) -> tuple[float, bool]:
         """Return the inverse of the step's length, and whether the step is a proximal one."""
         smoothness = cast(Smooth, task).smoothness
-        rho = number(np.maximum(2 * self.strength * number(view.weights[1:] @ view.couplings), _LOOSE * smoothness))
+        pull = 2 * self._fixed_strength * number(view.weights[1:] @ view.couplings)
+        rho = number(np.maximum(pull, _LOOSE * smoothness))
         if cast(Proximable, task).direct_prox or smoothness > _STIFF * rho:
             return rho, True
         return rho + smoothness, False
+
+
+def learns_strength(method: Method) -> bool:
+    """Return whether a method is 'laplacian' with strength=auto."""
+    return isinstance(method, Laplacian) and method.strength == "auto"

@@ -22,6 +22,7 @@ from dmtl.core._needs import Payload
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Algorithm, Method, Needs, Screen, Vec
+from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment._defence.budget import bind_screened, find_screened_needs, with_budget
 from dmtl.experiment._defence.payload import find_payload, sends_unknown_vectors
 from dmtl.experiment._defence.screen_checks import check_changing, check_screen, describe_shortfalls, object_to_data
@@ -129,6 +130,8 @@ class DefenceRules:
 
     def choose_outright(self, config: Config) -> Spec | None:
         """Return the screen of a run for which no others need to be tried, or None."""
+        if config.personalise and has_learnt_strength(config):  # Its steps shrink, so a tie would come to prevail.
+            return {"name": "anchored-median", "tie": 0.0}
         if config.personalise:
             is_loose = self.solves_locally and config.algorithm["name"] == "laplacian"
             return {"name": "anchored-median", "tie": _LOOSE_TIE} if is_loose else {"name": "anchored-median"}

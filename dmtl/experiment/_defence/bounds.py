@@ -8,7 +8,7 @@ from dmtl.core.types import Screen
 from dmtl.experiment.config import Config
 from dmtl.network.topology import Topology
 
-__all__ = ["ends_personalised", "exposed", "starts_alone"]
+__all__ = ["ends_personalised", "exposed", "has_learnt_strength", "starts_alone"]
 
 
 def ends_personalised(config: Config) -> bool:
@@ -21,7 +21,13 @@ def starts_alone(config: Config, screen: Screen) -> bool:
 
     That model has seen all rows, so it would spoil the folds of ``--tune``.
     """
-    return bool(config.personalise) and screen._starts_alone and not (config.tune or config.start_from)
+    is_wanted = screen._starts_alone or has_learnt_strength(config)
+    return bool(config.personalise) and is_wanted and not (config.tune or config.start_from)
+
+
+def has_learnt_strength(config: Config) -> bool:
+    """Return whether the planned method is 'laplacian' with strength=auto."""
+    return config.algorithm["name"] == "laplacian" and config.algorithm.get("strength") == "auto"
 
 
 def exposed(topology: Topology, byzantine: Collection[int]) -> dict[int, int]:

@@ -36,7 +36,7 @@ from dmtl.core._claim import UNHEARD, Claim, Evidence, ForceLimit
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Needs, Vec
 from dmtl.experiment._checked_run import Plan, tasks_of
-from dmtl.experiment._defence.bounds import ends_personalised, exposed, starts_alone
+from dmtl.experiment._defence.bounds import ends_personalised, exposed, has_learnt_strength, starts_alone
 from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment._defence.payload import sends_unknown_vectors
 from dmtl.experiment._defence.safeguard import bind_method, screens_itself
@@ -57,7 +57,7 @@ PERSONALISED = Claim(
     "any number of ranks may attack; on new rows the change can be larger",
     Evidence.ENFORCED,
 )
-"""The root of the largest stake of ``last_step``. The error is that of the scores, with their noise."""
+"""The root of the largest stake of ``last_step`` and ``limiting_step``. The error of the scores includes noise."""
 PERSONALISED_BY_GROUPS = PERSONALISED._replace(
     width="personalising limits the estimated change of predictions to the estimated error of learning alone"
 )
@@ -86,8 +86,8 @@ def assess_guarantee(plan: Plan) -> Guarantee:
     if exposure := method.exposure() or method.broken_sum():
         return Guarantee(weakness=f"{name!r} {exposure.partition('. ')[0].rstrip('.')}")
     if ends_personalised(plan.config) and (screens_itself(plan) or not plan.screen.linear):
-        claim = PERSONALISED_BY_GROUPS if starts_alone(plan.config, plan.screen) else PERSONALISED
-        return Guarantee(claim.describe())
+        is_by_groups = starts_alone(plan.config, plan.screen) and not has_learnt_strength(plan.config)
+        return Guarantee((PERSONALISED_BY_GROUPS if is_by_groups else PERSONALISED).describe())
 
     topology = plan.topology
     attackers = exposed(topology, plan.byzantine)
@@ -213,6 +213,8 @@ def _assess_range(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
         return Guarantee(weakness="the screen bounds single rounds, but their effects can add up")
     if bind_method(plan)._amplifies:
         return Guarantee(weakness=f"{plan.config.algorithm['name']!r} can amplify what passes the screen")
+    if has_learnt_strength(plan.config):
+        return Guarantee(weakness="a learnt strength follows the screened centre in directions that no rows determine")
     resistance = _gather_resistance(plan)
     for rank in attackers:
         if not any(resistance[rank]):

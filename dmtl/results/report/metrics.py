@@ -179,9 +179,11 @@ def _has_failed(run: Run) -> bool:
 
 
 def _minimises(config: Mapping[str, Any]) -> bool:
-    """Return whether the method of a run lowers the training loss; one with planned rounds has another aim."""
+    """Return whether the method of a run lowers the training loss; one that takes a posterior mean does not."""
     spec = config.get("algorithm")
     name = spec.get("name") if isinstance(spec, Mapping) else None
+    if name == "laplacian" and config["algorithm"].get("strength") == "auto":
+        return False
     known = isinstance(name, str) and name in BUILTIN["algorithm"]  # A report imports nobody's code.
     method = find("algorithm", str(name)) if known else object
     if issubclass(method, Screenable):

@@ -12,6 +12,7 @@ import numpy as np
 
 from dmtl.algorithms._auto.alone import LocalFit, LocalFits, fit_once
 from dmtl.algorithms.wrappers._personalised.last_step import personalise
+from dmtl.algorithms.wrappers._personalised.limiting_step import limit_model
 from dmtl.algorithms.wrappers._personalised.nearest_step import GroupStep, personalise_by_groups
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.values import count_nodes, each, from_batch
@@ -77,6 +78,8 @@ class Personalised(Wrapped[State]):
     """Whether the messages stand for models. Otherwise the last step has only the method's own model."""
     group_step: GroupStep = personalise_by_groups
     """The last step if the ranks start alone."""
+    keeps_model: bool = False
+    """Whether the method has weighed its model against learning alone, so that the last step need only limit it."""
 
     def __repr__(self) -> str:
         return repr(self.inner)
@@ -150,9 +153,12 @@ class Personalised(Wrapped[State]):
 
     def _personalise(self, state: State, task: Likelihood) -> Vec:
         local = self._fit_alone(task)
-        if state.sends_models and state.first_models is not None:
-            first = state.first_models[state.is_heard].astype(np.float64)
-            last = state.models[state.is_heard].astype(np.float64)
+        first = None if state.first_models is None else state.first_models[state.is_heard].astype(np.float64)
+        last = state.models[state.is_heard].astype(np.float64)
+        if self.keeps_model:
+            model = limit_model(task._train_on_all(), local, state.x.astype(np.float64), first, last, self.ranks)
+            return model.astype(state.x.dtype)
+        if state.sends_models and first is not None:
             return self.group_step(task._train_on_all(), local, first, last, self.ranks).astype(state.x.dtype)
         # Without models of others, that of the method takes their place. It gets the small stake of a ring.
         models = state.models[state.is_heard] if state.sends_models else np.array([state.x, state.x])

@@ -87,6 +87,36 @@ class GroupStep:
         if own is None:
             return local.model
         geometry = own.geometry
+        neighbours, is_echo = self._examine_neighbours(own, first_models, last_models, ranks)
+        bold = self._learn_from(own, neighbours, ~is_echo)
+        if is_echo.mean() >= _EXPECTED_ATTACKERS:
+            return bold
+        cautious = self._learn_from(own, neighbours, ~is_echo & ~self._find_suspects(own, neighbours, bold, is_echo))
+        return limit_move(cautious, bold, _RISKED * geometry.measure(cautious - local.model), geometry.measure)
+
+    @np.errstate(all="ignore")
+    def estimate_cluster_share(self, own: OwnRows, first_models: Mat, last_models: Mat, ranks: int) -> float:
+        """Return the probability that the task is like a group of its neighbours, and not like all of them.
+
+        It is 1 if no neighbour can be judged, because the step by groups then keeps the local model.
+        """
+        neighbours, is_echo = self._examine_neighbours(own, first_models, last_models, ranks)
+        if is_echo.all():
+            return 1.0
+        slopes = neighbours.first_slopes[~is_echo]
+        equal_weights = neighbours.plausibilities[~is_echo] / neighbours.plausibilities[~is_echo].sum()
+        group_weights, selection_cost = _weigh_groups(own, slopes, equal_weights)
+        centres = _average_with_clipping(own, np.array([slopes, slopes]), np.array([group_weights, equal_weights]))
+        centres *= _FACTORS.mean()
+        log_evidence = own.around_local.compare(centres, _weigh_deviations(own, centres)) - [selection_cost, 0]
+        (shares,), _ = normalise((log_evidence + np.log(_CENTRE_PRIOR))[None])
+        return float(np.nan_to_num(shares[0], nan=1.0))
+
+    def _examine_neighbours(
+        self, own: OwnRows, first_models: Mat, last_models: Mat, ranks: int
+    ) -> tuple[_Neighbours, Mask]:
+        """Return the neighbours' shortened slopes, and which of the neighbours are echoes."""
+        geometry = own.geometry
         last_models = own.centre_classes(last_models)
         first_slopes = geometry.get_slopes(own.centre_classes(first_models))
         last_slopes = geometry.get_slopes(last_models)
@@ -94,13 +124,7 @@ class GroupStep:
         first_slopes, plausibilities = geometry.shorten(first_slopes, own.target_variance)
         last_slopes, _ = geometry.shorten(last_slopes, own.target_variance)
         leverage = own.estimate_leverage(len(last_models), ranks)
-        neighbours = _Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage)
-
-        bold = self._learn_from(own, neighbours, ~is_echo)
-        if is_echo.mean() >= _EXPECTED_ATTACKERS:
-            return bold
-        cautious = self._learn_from(own, neighbours, ~is_echo & ~self._find_suspects(own, neighbours, bold, is_echo))
-        return limit_move(cautious, bold, _RISKED * geometry.measure(cautious - local.model), geometry.measure)
+        return _Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage), is_echo
 
     def find_echoes(self, own: OwnRows, first_slopes: Block, last_slopes: Block) -> Mask:
         """Mark the neighbours whose first or last slopes (k, p, c) fit the rank's rows too well."""

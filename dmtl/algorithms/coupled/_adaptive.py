@@ -1,0 +1,158 @@
+"""The rounds of ``laplacian:strength=auto``: gossip in which the ranks learn how much their tasks differ.
+
+Each task deviates from a centre by a normal amount, with one variance for its slopes and one for its level. The ranks
+learn the centre and both variances together, as in the EM algorithm for a hierarchical model. ``_posteriors`` has the
+calculation on a rank's own rows.
+
+The result of a rank is the average of all its models so far, each weighted by its evidence, and the first of them is
+that of learning alone. So a long run keeps what its early rounds have gained, and a centre that does not fit the rows
+gets no weight. An attacker who knows the rows can forge evidence, so this is no guarantee.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from math import ceil, exp, isfinite, log
+from typing import ClassVar, NamedTuple, cast
+
+import numpy as np
+
+from dmtl.algorithms._auto.alone import LocalFits, fit_alone, fit_once
+from dmtl.algorithms.coupled._couplings import use_couplings
+from dmtl.algorithms.coupled._posteriors import FIRST_VOTE, OwnPosterior, make_posterior
+from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
+from dmtl.core._batched.values import each
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Task, Vec, View
+
+__all__ = ["AdaptiveGossip", "State"]
+
+_TIME_SCALE = 20
+"""The rounds after which the steps of the centre are halved. The models of about these rounds have most weight."""
+_ODDS = 8.0
+"""The prior odds of the models of all rounds together, against learning alone."""
+_SHARING_TASKS = 10
+"""The centre has a normal prior around zero, and each rank applies the share of one among so many tasks."""
+
+
+class State(NamedTuple):
+    """A rank's result, its next message, and what it needs to go on."""
+
+    x: Vec
+    """(d,) The average of the rank's models."""
+    proposal: Vec
+    """(d,) Its proposal for the centre."""
+    ballot: Mat
+    """(f - 1, d) The first two entries are its votes on the logarithms of the variances. The others are zero."""
+    echo: Vec
+    """(d,) The part of its proposal that stems from its own rows."""
+    mode: Vec
+    """(d,) Its posterior mode of the last round."""
+    log_weight: float
+    """The logarithm of the summed weights in ``x``."""
+    updates: int
+    """The rounds in which the screen has used a neighbour."""
+
+
+@dataclass(frozen=True, slots=True)
+class AdaptiveGossip(Algorithm[State]):
+    """Each rank takes its posterior mean around the screened centre, and votes on the variances of that prior."""
+
+    local_fits: LocalFits = field(default_factory=dict, compare=False, repr=False)
+    """The models of learning alone, which the last step and the baseline need too."""
+    posteriors: dict[int, OwnPosterior] = field(default_factory=dict, init=False, compare=False, repr=False)
+    """The decomposed rows by the identity of their task. They stay out of the state, which is written to files."""
+
+    _screens_only_models: ClassVar[bool] = True
+
+    def message_shape(self, task: Task) -> tuple[int, int]:
+        """Return the shape of a model that is followed by two votes."""
+        return 1 + self.message_votes(task), task.dim
+
+    def message_votes(self, task: Task) -> int:
+        """Return the number of vectors that two votes need."""
+        return ceil(len(FIRST_VOTE) / task.dim)
+
+    def init(self, x0: Vec, task: Task, view: View) -> State:
+        """Start at the model of learning alone, and propose it as the centre unless ``x0`` is a trained model."""
+        posterior = self._get_posterior(task)
+        model = posterior.local.model.astype(x0.dtype)
+        proposal = x0 if x0.any() else model
+        return State(model, proposal, _fill_ballot(FIRST_VOTE, x0), proposal, model, posterior.alone_evidence, 0)
+
+    def send(self, state: State, view: View) -> tuple[Vec, ...]:
+        """Send the proposal and the votes."""
+        return state.proposal, *(state.ballot[row] for row in range(len(state.ballot)))
+
+    def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
+        """Screen the proposals, and update the rank with the resulting centre."""
+        use_couplings(mix, inbox, view)
+        return each(self._update, state, mix(0), inbox.messages, inbox.valid, task)
+
+    @np.errstate(all="ignore")  # A false centre may overflow, and then has no evidence.
+    def _update(self, state: State, centre: Vec, messages: Block, is_valid: Mask, task: Task) -> State:
+        if not is_valid.any() or np.array_equal(centre, state.proposal):
+            return state
+        messages = messages[is_valid]
+        vote = compute_median(np.concatenate((_read_votes(state.ballot[None]), _read_votes(messages[:, 1:]))))
+        echo = _estimate_own_share(centre, state.proposal, messages[:, 0]) * state.echo
+        mode, model, own_vote, log_evidence = self._get_posterior(task).condition(centre - echo, vote, state.mode)
+        if not isfinite(log_evidence):
+            return state
+
+        # Shorter steps draw the honest proposals together, which leaves a false one less room inside the screen.
+        step = (mode - centre - _compute_shrinkage(centre, mode, task.intercepts)) / (1 + state.updates / _TIME_SCALE)
+
+        updates = state.updates + 1
+        log_weight = log_evidence + log(_ODDS * 2 * _TIME_SCALE * updates / (updates + _TIME_SCALE) ** 3)
+        log_total = float(np.logaddexp(state.log_weight, log_weight))
+        average = state.x + exp(log_weight - log_total) * (model - state.x)
+        vectors = (average, centre + step, _fill_ballot(own_vote, state.x), echo + step, mode)
+        return State._make((*(vector.astype(state.x.dtype, copy=False) for vector in vectors), log_total, updates))
+
+    def _prepare(self, tasks: Sequence[Task]) -> None:
+        fit_once([task for task in tasks if not task.held_out_rows], self.local_fits)
+
+    def _get_posterior(self, task: Task) -> OwnPosterior:
+        if id(task) not in self.posteriors:
+            # A screen may judge on held-out rows, and the shared fits have learnt from them.
+            (local,) = fit_alone([task]) if task.held_out_rows else fit_once([task], self.local_fits)
+            self.posteriors[id(task)] = make_posterior(cast(Likelihood, task), local)
+        return self.posteriors[id(task)]
+
+
+def _estimate_own_share(centre: Vec, proposal: Vec, other_proposals: Mat) -> float:
+    """Return the weight, from 0 to 1, that the screen seems to have given to the rank's own proposal.
+
+    A screen that mostly returns that proposal would otherwise let the rank fit its own rows again in every round.
+    """
+    others = compute_median(other_proposals)
+    difference = proposal - others
+    share = float((centre - others) @ difference / (difference @ difference))
+    return min(share, 1.0) if share > 0 else 0.0
+
+
+def _compute_shrinkage(centre: Vec, model: Vec, intercepts: int) -> Vec:
+    """Return the part (d,) of the centre that its prior takes back: little, unless the tasks have little in common.
+
+    Without it the centre would fit the noise of unrelated tasks, and drift in directions that no rows determine.
+    """
+    slopes = slice(len(centre) - intercepts)
+    deviation = model[slopes] - centre[slopes]
+    shrinkage = np.zeros(len(centre))
+    if spread := deviation @ deviation:
+        shrinkage[slopes] = centre[slopes] * (spread / (spread + _SHARING_TASKS * centre[slopes] @ centre[slopes]))
+    return shrinkage
+
+
+def _fill_ballot(vote: Vec, model: Vec) -> Mat:
+    """Return the ``vote`` (2,) padded to whole vectors like the ``model``."""
+    ballot = np.zeros((ceil(len(vote) / len(model)), len(model)), model.dtype)
+    ballot.flat[: len(vote)] = vote
+    return ballot
+
+
+def _read_votes(ballots: Block) -> Mat:
+    """Return the votes (k, 2) on some ``ballots`` (k, f - 1, d)."""
+    return ballots.reshape(len(ballots), -1)[:, : len(FIRST_VOTE)]
