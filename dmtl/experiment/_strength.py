@@ -53,6 +53,9 @@ def _is_left_to_auto(settings: Settings, method: Laplacian, situation: Situation
         return False
     if method != Laplacian() or settings.find_stated(_STRENGTH) is not None or config.tune or config.stop:
         return False
+    topology = situation.network.topology
+    if all(len(topology.sources(rank)) <= 2 for rank in range(topology.size)):
+        return False  # The median of three proposals is a poor centre, and a fixed strength does better on a ring.
     return not (has_batches(config, situation.tasks) or _find_obstacle(config, situation))
 
 
@@ -61,9 +64,8 @@ def _find_obstacle(config: Config, situation: Situation) -> str:
     is_served = (config.task or {}).get("name") in ADAPTIVE_LOSSES
     features = situation.features
     if situation.tasks:
-        rows = [
-            task._observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in situation.tasks
-        ]
+        tasks = situation.tasks
+        rows = [task._observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks]
         is_served = all(table is not None and table.family != "poisson" for table in rows)
         features = rows[0].x.shape[1] if rows[0] else 0
     obstacles = {

@@ -68,11 +68,7 @@ class AdaptiveGossip(Algorithm[State]):
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the shape of a model that is followed by two votes."""
-        return 1 + self.message_votes(task), task.dim
-
-    def message_votes(self, task: Task) -> int:
-        """Return the number of vectors that two votes need."""
-        return ceil(len(FIRST_VOTE) / task.dim)
+        return 1 + ceil(len(FIRST_VOTE) / task.dim), task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at the model of learning alone, and propose it as the centre unless ``x0`` is a trained model."""

@@ -4,7 +4,7 @@ A model has slopes and a *level*, which is the score of the task's mean row. The
 their span, so one singular value decomposition serves all rounds, and a round is linear in the number of features.
 
 A vote has two logarithms: that of the variance which the deviation of all slopes adds to the score of a standardised
-row, and that of the variance of the level. The median of the votes is the centre of a prior on both.
+row, and that of the variance of the level. The agreed vote is the centre of a prior on both.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ __all__ = ["FIRST_VOTE", "OwnPosterior", "make_posterior"]
 FIRST_VOTE = np.array([1.0, 1.0])
 
 _SLOPE_GRID = np.log(np.geomspace(1e-3, 1e5, 17))
-_LEVEL_GRID = np.log(np.geomspace(1e-2, 1e4, 7))
+_LEVEL_GRID = np.log(np.geomspace(1e-2, 1e8, 11))
 _LOWEST_VOTE = np.array([_SLOPE_GRID[0], _LEVEL_GRID[0]])
 _HIGHEST_VOTE = np.array([_SLOPE_GRID[-1], _LEVEL_GRID[-1]])
 _VOTE_SPREAD = 3 * 1.5**2
@@ -141,9 +141,8 @@ class _OfNumbers(OwnPosterior):
     def _compute_log_evidence(self, residual_shares: Mat, log_volumes: Mat, residuals: Vec, level: float) -> Mat:
         """Return the log evidence (g, l) if the least-squares fit is ``residuals`` (r,) and a ``level`` away."""
         squares = self._unexplained + residual_shares @ (self._squares * residuals**2)
-        log_evidence: Mat = (
-            -(self._count * np.log(squares[:, None] + level**2 / self._level_variances) + log_volumes) / 2
-        )
+        misfits = self._count * np.log(squares[:, None] + level**2 / self._level_variances)
+        log_evidence: Mat = -(misfits + log_volumes) / 2
         return log_evidence
 
     def _compute_ridge_evidence(self) -> float:

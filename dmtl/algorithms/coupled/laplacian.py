@@ -82,7 +82,7 @@ class Laplacian(Accelerated[State], Accelerable):
 
     With strength=auto the ranks learn how much their tasks differ, and minimise no fixed objective. That takes 60
     rounds, works with every screen and on directed graphs, and ignores the loss's l2. In round t a rank
-    1. screens the neighbours' proposals, which gives a centre c;
+    1. screens the proposals, which gives a centre c, and takes its own contribution out of it;
     2. takes the median of their votes on two variances, those of a task's slopes and of its level around c;
     3. computes its posterior mean x under that prior, and votes for the variances that its own rows suggest;
     4. proposes about c + (x - c) / (1 + t / 20), so that honest proposals draw together.
