@@ -20,7 +20,7 @@ from dmtl.experiment._situation import Situation
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.solvers import needs_gradients
 from dmtl.experiment.user_code import is_place
-from dmtl.formats.settings import FIRST_FORMAT_WITH_EXACT_LOCAL
+from dmtl.formats.table import FIRST_FORMAT_WITH_EXACT_LOCAL
 
 __all__ = ["decide_exact_local"]
 

@@ -14,28 +14,13 @@ from typing import Any
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT, SETTINGS
 
-__all__ = [
-    "FIRST_FORMAT_WITH_EXACT_LOCAL",
-    "FIRST_FORMAT_WITH_PLANNING",
-    "UNSTORED",
-    "completed",
-    "format_of",
-    "is_dump",
-    "map_specs",
-    "numbered",
-    "resumed",
-    "without_additions",
-]
+__all__ = ["UNSTORED", "completed", "format_of", "is_dump", "map_specs", "numbered", "resumed", "without_additions"]
 
 Change = Callable[[str, dict[str, Any]], dict[str, Any]]
 """kind and spec of a component -> its new spec"""
 
 DIGESTS = 2
 """the format whose settings are in every digest"""
-FIRST_FORMAT_WITH_EXACT_LOCAL = 11
-"""Before it, 'local' took gradient steps even where a proximal map leads to the minimiser at once."""
-FIRST_FORMAT_WITH_PLANNING = 11
-"""Before it, stored settings had no table ``planning``."""
 UNSTORED = {"format": 3, "preprocessing": "robust"}
 """The mark of new settings. ``Config.format`` keeps its released default 3, but no run of format 3 has this pair."""
 _KINDS = {

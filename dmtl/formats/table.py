@@ -14,6 +14,7 @@ __all__ = [
     "ARRAYS",
     "FIRST_FORMAT_WITH_BEST_ALONE",
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
+    "FIRST_FORMAT_WITH_EXACT_LOCAL",
     "FIRST_FORMAT_WITH_FILLED_PLACES",
     "FIRST_FORMAT_WITH_FULL_FORWARDING",
     "FIRST_FORMAT_WITH_HELD_OUT_SCORES",
@@ -24,6 +25,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_LIMITED_WEIGHTS",
     "FIRST_FORMAT_WITH_MATCHED_CELLS",
     "FIRST_FORMAT_WITH_ONE_BASELINE",
+    "FIRST_FORMAT_WITH_PLANNING",
     "FIRST_FORMAT_WITH_RARE_EVENTS",
     "FIRST_FORMAT_WITH_SAMPLES",
     "FIRST_FORMAT_WITH_SELECTION",
@@ -65,6 +67,10 @@ FIRST_FORMAT_WITH_BEST_ALONE = 7
 """Before it, a study did not compare with the best local model."""
 FIRST_FORMAT_WITH_ONE_BASELINE = 11
 """Before it, learning alone had the scale of the run beside it."""
+FIRST_FORMAT_WITH_EXACT_LOCAL = 11
+"""Before it, 'local' took gradient steps even where a proximal map leads to the minimiser at once."""
+FIRST_FORMAT_WITH_PLANNING = 11
+"""Before it, stored settings had no table ``planning``."""
 FIRST_FORMAT_WITH_STATED_TARGETS = 11
 """Before it, only a loss of counts decided whether the whole numbers in a table are classes."""
 FIRST_FORMAT_WITH_HONEST_RANK = 8

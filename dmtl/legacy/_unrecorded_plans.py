@@ -10,7 +10,7 @@ from dmtl.experiment._personalising import LOSSES, list_method_obstacles
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.registry import BUILTIN
 from dmtl.experiment.specs import NESTED_KINDS, make, settings
-from dmtl.formats.settings import FIRST_FORMAT_WITH_PLANNING
+from dmtl.formats.table import FIRST_FORMAT_WITH_PLANNING
 
 __all__ = ["could_personalise", "may_come_from_auto"]
 

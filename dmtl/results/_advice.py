@@ -12,7 +12,8 @@ from dmtl.experiment._strength import ADAPTIVE_LOSSES
 from dmtl.experiment.config import Planning
 from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_variant
 from dmtl.experiment.termination import certifies
-from dmtl.formats.settings import FIRST_FORMAT_WITH_PLANNING, format_of
+from dmtl.formats.settings import format_of
+from dmtl.formats.table import FIRST_FORMAT_WITH_PLANNING
 from dmtl.legacy._unrecorded_plans import could_personalise
 from dmtl.results.baseline import LINEAR_LOSSES, learns_alone
 
