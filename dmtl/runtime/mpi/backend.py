@@ -43,7 +43,7 @@ from dmtl.core.errors import DmtlError, TransportError
 from dmtl.core.node import Node
 from dmtl.core.types import Exchange, LostEdge, Needs, ProtocolAttack
 from dmtl.experiment.plan import Plan
-from dmtl.formats.host_files import members
+from dmtl.formats._run_files import choose_files
 from dmtl.results._sites import describe_deaths, name_sites
 from dmtl.results.folder import is_first
 from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, WITHOUT_ULFM, Way
@@ -401,7 +401,7 @@ class MpiBackend(Connected):
         """Tell which neighbours have died, unless another rank has."""
         silent = self.notices.dead() & self._neighbours
         # A rank that has been stopped for a while may not get the last words of others.
-        finished = members(self.folder) if silent and self.run.writes else {}
+        finished = choose_files(self.folder).results if silent and self.run.writes else {}
         dead = {rank: -1 for rank in silent if f"rank-{self._ranks(rank)[0]:04d}.npz" not in finished}
         dead |= {rank: loss.round for rank, loss in self.exchange.lost.items() if loss.why == DIED}
         left = {rank for rank, notice in self.notices.heard.items() if notice.status}
