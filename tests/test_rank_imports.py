@@ -41,7 +41,7 @@ UNUSED = (
     *("dmtl.algorithms.one_model", "dmtl.attacks.forge", "dmtl.data.file", "dmtl.data.tables.table"),
     *("dmtl.experiment._auto", "dmtl.experiment._tuning_folds", "dmtl.results.report", "dmtl.runtime.links.arrivals"),
     *("importlib.metadata", "dmtl.algorithms.wrappers.certified", "dmtl.algorithms.wrappers.personal"),
-    *("dmtl.tasks.torch", "dmtl.cli._commands.models"),
+    *("numpy.ma", "dmtl.tasks.torch", "dmtl.algorithms.wrappers.regrouped", "dmtl.cli._commands.models"),
     *("dmtl.algorithms.wrappers.streamed", "dmtl.algorithms.wrappers.tuned"),
 )
 
