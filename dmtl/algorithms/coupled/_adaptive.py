@@ -20,7 +20,13 @@ import numpy as np
 
 from dmtl.algorithms._auto.alone import LocalFits, fit_alone, fit_once
 from dmtl.algorithms.coupled._couplings import use_couplings
-from dmtl.algorithms.coupled._posteriors import FIRST_VOTE, OwnPosterior, make_posterior
+from dmtl.algorithms.coupled._posteriors import (
+    FIRST_VOTE,
+    OwnPosterior,
+    count_features,
+    estimate_scales,
+    make_posterior,
+)
 from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
 from dmtl.core._batched.values import each
 from dmtl.core.likelihood import Likelihood
@@ -34,6 +40,8 @@ _ODDS = 8.0
 """The prior odds of the models of all rounds together, against learning alone."""
 _SHARING_TASKS = 10
 """The centre has a normal prior around zero, and each rank applies the share of one among so many tasks."""
+_SAMPLED_PARAMETERS = 100
+"""So many suffice to estimate the weight of a rank's own proposal."""
 
 
 class State(NamedTuple):
@@ -49,6 +57,8 @@ class State(NamedTuple):
     """(d,) The part of its proposal that stems from its own rows."""
     mode: Vec
     """(d,) Its posterior mode of the last round."""
+    scales: Vec
+    """(p,) The relative prior deviations of its slopes. For numbers they follow from the first proposals."""
     log_weight: float
     """The logarithm of the summed weights in ``x``."""
     updates: int
@@ -61,8 +71,10 @@ class AdaptiveGossip(Algorithm[State]):
 
     local_fits: LocalFits = field(default_factory=dict, compare=False, repr=False)
     """The models of learning alone, which the last step and the baseline need too."""
-    posteriors: dict[int, OwnPosterior] = field(default_factory=dict, init=False, compare=False, repr=False)
-    """The decomposed rows by the identity of their task. They stay out of the state, which is written to files."""
+    posteriors: dict[tuple[int, bytes], OwnPosterior] = field(
+        default_factory=dict, init=False, compare=False, repr=False
+    )
+    """The decomposed rows by their task and scales. They stay out of the state, which is written to files."""
 
     _screens_only_models: ClassVar[bool] = True
 
@@ -72,10 +84,12 @@ class AdaptiveGossip(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at the model of learning alone, and propose it as the centre unless ``x0`` is a trained model."""
-        posterior = self._get_posterior(task)
+        scales = np.ones(count_features(cast(Likelihood, task)), x0.dtype)
+        posterior = self._get_posterior(task, scales)
         model = posterior.local.model.astype(x0.dtype)
         proposal = x0 if x0.any() else model
-        return State(model, proposal, _fill_ballot(FIRST_VOTE, x0), proposal, model, posterior.alone_evidence, 0)
+        ballot = _fill_ballot(FIRST_VOTE, x0)
+        return State(model, proposal, ballot, proposal, model, scales, posterior.alone_evidence, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the proposal and the votes."""
@@ -90,10 +104,14 @@ class AdaptiveGossip(Algorithm[State]):
     def _update(self, state: State, centre: Vec, messages: Block, is_valid: Mask, task: Task) -> State:
         if not is_valid.any() or np.array_equal(centre, state.proposal):
             return state
-        messages = messages[is_valid]
-        vote = compute_median(np.concatenate((_read_votes(state.ballot[None]), _read_votes(messages[:, 1:]))))
-        echo = _estimate_own_share(centre, state.proposal, messages[:, 0]) * state.echo
-        mode, model, own_vote, log_evidence = self._get_posterior(task).condition(centre - echo, vote, state.mode)
+        proposals = messages[is_valid, 0]
+        scales = state.scales
+        if not state.updates and cast(Likelihood, task).has_noise:
+            scales = estimate_scales(state.proposal[: len(scales)], proposals[:, : len(scales)]).astype(scales.dtype)
+        votes = np.concatenate((_read_votes(state.ballot[None]), _read_votes(messages[:, 1:])[is_valid]))
+        echo = _estimate_own_share(centre, state.proposal, proposals) * state.echo
+        posterior = self._get_posterior(task, scales)
+        mode, model, own_vote, log_evidence = posterior.condition(centre - echo, compute_median(votes), state.mode)
         if not isfinite(log_evidence):
             return state
 
@@ -104,18 +122,19 @@ class AdaptiveGossip(Algorithm[State]):
         log_weight = log_evidence + log(_ODDS * 2 * _TIME_SCALE * updates / (updates + _TIME_SCALE) ** 3)
         log_total = float(np.logaddexp(state.log_weight, log_weight))
         average = state.x + exp(log_weight - log_total) * (model - state.x)
-        vectors = (average, centre + step, _fill_ballot(own_vote, state.x), echo + step, mode)
+        vectors = (average, centre + step, _fill_ballot(own_vote, state.x), echo + step, mode, scales)
         return State._make((*(vector.astype(state.x.dtype, copy=False) for vector in vectors), log_total, updates))
 
     def _prepare(self, tasks: Sequence[Task]) -> None:
         fit_once([task for task in tasks if not task.held_out_rows], self.local_fits)
 
-    def _get_posterior(self, task: Task) -> OwnPosterior:
-        if id(task) not in self.posteriors:
+    def _get_posterior(self, task: Task, scales: Vec) -> OwnPosterior:
+        key = id(task), scales.tobytes()
+        if key not in self.posteriors:
             # A screen may judge on held-out rows, and the shared fits have learnt from them.
             (local,) = fit_alone([task]) if task.held_out_rows else fit_once([task], self.local_fits)
-            self.posteriors[id(task)] = make_posterior(cast(Likelihood, task), local)
-        return self.posteriors[id(task)]
+            self.posteriors[key] = make_posterior(cast(Likelihood, task), local, scales.astype(np.float64))
+        return self.posteriors[key]
 
 
 def _estimate_own_share(centre: Vec, proposal: Vec, other_proposals: Mat) -> float:
@@ -123,9 +142,10 @@ def _estimate_own_share(centre: Vec, proposal: Vec, other_proposals: Mat) -> flo
 
     A screen that mostly returns that proposal would otherwise let the rank fit its own rows again in every round.
     """
-    others = compute_median(other_proposals)
-    difference = proposal - others
-    share = float((centre - others) @ difference / (difference @ difference))
+    sample = slice(None, None, ceil(len(centre) / _SAMPLED_PARAMETERS))
+    others = compute_median(other_proposals[:, sample])
+    difference = proposal[sample] - others
+    share = float((centre[sample] - others) @ difference / (difference @ difference))
     return min(share, 1.0) if share > 0 else 0.0
 
 

@@ -4,7 +4,8 @@ A model has slopes and a *level*, which is the score of the task's mean row. The
 their span, so one singular value decomposition serves all rounds, and a round is linear in the number of features.
 
 A vote has two logarithms: that of the variance which the deviation of all slopes adds to the score of a standardised
-row, and that of the variance of the level. The agreed vote is the centre of a prior on both.
+row, and that of the variance of the level. The agreed vote is the centre of a prior on both. The slopes share their
+variance equally, unless ``estimate_scales`` finds that the tasks differ mainly in a few of them.
 """
 
 from __future__ import annotations
@@ -19,12 +20,13 @@ from dmtl._mixed.alone import CANCELLATION
 from dmtl._mixed.evidence import normalise
 from dmtl._mixed.ridge_prior import compute_log_prior
 from dmtl.algorithms._auto.alone import LocalFit
+from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood
 from dmtl.core.types import Block, Mat, Vec
 from dmtl.data.sparse import dense
 
-__all__ = ["FIRST_VOTE", "OwnPosterior", "make_posterior"]
+__all__ = ["FIRST_VOTE", "OwnPosterior", "count_features", "estimate_scales", "make_posterior"]
 
 FIRST_VOTE = np.array([1.0, 1.0])
 
@@ -37,6 +39,8 @@ _VOTE_SPREAD = 3 * 1.5**2
 _SIGNAL_RATIOS = np.geomspace(1e-3, 1e6, 37)
 _CHOICE_GAIN = 0.7
 """About what a ridge gains in log evidence by choosing its strength, which ``LocalFit.log_gain`` has subtracted."""
+_USUAL_SPREAD = 1.5
+"""Up to this multiple of the mean, the spread of a slope among a few tasks counts as chance."""
 _TINY = 1e-300
 
 _FACTORS = np.array([0.2, 1.0, 5.0])
@@ -70,21 +74,22 @@ class OwnPosterior(ABC):
     """A task's training rows along their principal axes, with its model of learning alone."""
 
     alone_evidence: float
-    """The log evidence of learning alone, on the scale of ``Conditioned.log_evidence``."""
+    """The log evidence of learning alone, on the scale of ``Conditioned.log_evidence``, if all scales are 1."""
 
-    def __init__(self, task: Likelihood, local: LocalFit) -> None:
+    def __init__(self, task: Likelihood, local: LocalFit, scales: Vec) -> None:
         rows = cast(Observations, task._observations(keeps_sparse=True))
         self.task = task  # A cache knows the task by its identity, which stays unique while it is kept.
         self.local = local
         self._rows = rows
         self._weights = rows.weights / rows.weights.mean() if task.has_noise else rows.weights
         self._has_level = bool(task.intercepts)
-        self._features = rows.x.shape[1] - self._has_level
+        self._features = len(scales)
         table = dense(rows.x, "strength=auto")[:, : self._features]
         self._mean_row = self._has_level * np.average(table, axis=0, weights=self._weights)
-        centred = table - self._mean_row
+        self._scales = scales[:, None]
+        centred = (table - self._mean_row) * scales
         _, singular_values, axes = np.linalg.svd(centred * np.sqrt(self._weights)[:, None], full_matrices=False)
-        self._axes = axes[singular_values**2 > CANCELLATION * self._weights @ np.vecdot(table, table)]
+        self._axes = axes[singular_values**2 > CANCELLATION * self._weights @ np.square(table * scales).sum(axis=1)]
         self._prepare(centred @ self._axes.T)
 
     @abstractmethod
@@ -102,14 +107,14 @@ class OwnPosterior(ABC):
 
     def _to_model(self, along_axes: Mat, level: Vec) -> Vec:
         """Return the model (d,) with these coordinates (r, c) of the slopes, and this ``level`` (c,)."""
-        slopes = self._axes.T @ along_axes
+        slopes = self._scales * (self._axes.T @ along_axes)
         return np.concatenate((slopes.ravel(), level - self._mean_row @ slopes)) if self._has_level else slopes.ravel()
 
     def _to_coordinates(self, model: Vec) -> tuple[Mat, Vec]:
         """Return the coordinates (r, c) of the slopes of a ``model`` (d,), and its level (c,)."""
         matrix = model.reshape(self._rows.x.shape[1], -1)
         slopes = matrix[: self._features]
-        return self._axes @ slopes, self._has_level * matrix[-1] + self._mean_row @ slopes
+        return self._axes @ (slopes / self._scales), self._has_level * matrix[-1] + self._mean_row @ slopes
 
 
 class _OfNumbers(OwnPosterior):
@@ -291,6 +296,25 @@ def _compute_log_normalisers(scores: Block) -> Mat:
     return log_normalisers
 
 
-def make_posterior(task: Likelihood, local: LocalFit) -> OwnPosterior:
-    """Decompose the training rows of a linear task of numbers or classes, whose ``local`` fit is known."""
-    return _OfNumbers(task, local) if task.has_noise else _OfClasses(task, local)
+def count_features(task: Likelihood) -> int:
+    """Return the number p of a task's features, without the constant."""
+    return int(cast(Observations, task._observations(keeps_sparse=True)).x.shape[1]) - bool(task.intercepts)
+
+
+def estimate_scales(own_slopes: Vec, other_slopes: Mat) -> Vec:
+    """Return the relative prior deviations (p,) of the slopes, from how those of the local models (k, p) differ.
+
+    Their mean square is 1. A minority of false models moves each spread only within those of the honest ones.
+    """
+    centre = compute_median(np.vstack((own_slopes, other_slopes)))
+    spreads = compute_median(np.square(other_slopes - centre, dtype=np.float64))
+    if not 0 < spreads.sum() < np.inf:
+        return np.ones(len(spreads))
+    variances = np.maximum(spreads / spreads.mean(), _USUAL_SPREAD)
+    scales: Vec = np.sqrt(variances / variances.mean())
+    return scales
+
+
+def make_posterior(task: Likelihood, local: LocalFit, scales: Vec) -> OwnPosterior:
+    """Decompose the training rows of a linear task of numbers or classes, for slopes with these ``scales`` (p,)."""
+    return _OfNumbers(task, local, scales) if task.has_noise else _OfClasses(task, local, scales)
