@@ -39,8 +39,10 @@ _VOTE_SPREAD = 3 * 1.5**2
 _SIGNAL_RATIOS = np.geomspace(1e-3, 1e6, 37)
 _CHOICE_GAIN = 0.7
 """About what a ridge gains in log evidence by choosing its strength, which ``LocalFit.log_gain`` has subtracted."""
-_USUAL_SPREAD = 1.5
-"""Up to this multiple of the mean, the spread of a slope among a few tasks counts as chance."""
+_LEAST_SPREAD = 0.01
+"""Every slope keeps this share of the mean spread."""
+_USUAL_SPREAD = 3.0
+"""Up to this multiple of the median, the spread of a slope among a few tasks counts as chance."""
 _TINY = 1e-300
 
 _FACTORS = np.array([0.2, 1.0, 5.0])
@@ -136,7 +138,8 @@ class _OfNumbers(OwnPosterior):
 
     def _compute_residual_shares(self, variances: Vec) -> Mat:
         """Return the share (g, r) of a residual that stays along each axis, for each of the ``variances`` (g,)."""
-        return 1 / (1 + variances[:, None] * self._squares)
+        shares: Mat = 1 / (1 + variances[:, None] * self._squares)
+        return shares
 
     def _compute_log_volumes(self, residual_shares: Mat) -> Mat:
         """Return the log determinants (g, l) of the targets' covariance, for the variances of slopes and of level."""
@@ -310,7 +313,7 @@ def estimate_scales(own_slopes: Vec, other_slopes: Mat) -> Vec:
     spreads = compute_median(np.square(other_slopes - centre, dtype=np.float64))
     if not 0 < spreads.sum() < np.inf:
         return np.ones(len(spreads))
-    variances = np.maximum(spreads / spreads.mean(), _USUAL_SPREAD)
+    variances = np.maximum(spreads, np.fmax(_USUAL_SPREAD * compute_median(spreads), _LEAST_SPREAD * spreads.mean()))
     scales: Vec = np.sqrt(variances / variances.mean())
     return scales
 

@@ -27,7 +27,7 @@ from dmtl.algorithms._auto.mixed.method import Auto
 from dmtl.algorithms._auto.networks._median_pull import MedianPull
 from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
 from dmtl.algorithms.coupled._bounded_pull import BoundedPull
-from dmtl.algorithms.coupled.laplacian import Laplacian
+from dmtl.algorithms.coupled.laplacian import Laplacian, learns_strength
 from dmtl.algorithms.coupled.network_lasso import NetworkLasso
 from dmtl.algorithms.local_steps.apfl import APFL
 from dmtl.algorithms.local_steps.ditto import Ditto
@@ -35,6 +35,7 @@ from dmtl.algorithms.local_steps.fedala import FedALA
 from dmtl.algorithms.local_steps.pfedme import PFedMe
 from dmtl.algorithms.online.resilient_mtl import ResilientMTL
 from dmtl.algorithms.regularised.mean_regularised import MeanRegularised
+from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import rate
 from dmtl.core.types import Algorithm, Vec
 
@@ -176,6 +177,13 @@ class Coupling:
     given: tuple[str, ...]
     """the settings that are the user's"""
     form: Form = field(repr=False)
+
+    def __post_init__(self) -> None:
+        if learns_strength(self.algorithm):
+            raise ConfigError(
+                "'laplacian' has strength=auto, which needs the rows of a linear task, and your own loop shows dmtl "
+                "only its parameters. Give a number, or use the method 'auto'."
+            )
 
     @property
     def judges(self) -> bool:

@@ -112,7 +112,7 @@ class Laplacian(Accelerated[State], Accelerable):
         check_schedule(self.step_size, "'laplacian' step_size")
         if self.solver not in get_args(_Solver):
             raise unknown("solver of 'laplacian'", self.solver, get_args(_Solver))
-        if self.strength != "auto" and (isinstance(self.strength, str) or not self.strength >= 0):
+        if self.strength != "auto" and not self.strength >= 0:
             raise ConfigError(f"'laplacian' has strength={self.strength}. It must be at least 0, or auto.")
         if self.strength == "auto" and (self.step_size is not None or self.solver in ("fast", "gradient")):
             raise ConfigError(

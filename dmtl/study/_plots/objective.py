@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 
 from dmtl.algorithms import penalties
+from dmtl.algorithms.coupled.laplacian import learns_strength
 from dmtl.algorithms.penalties.intercepts import Free, free
 from dmtl.algorithms.penalties.network import OnEdges
 from dmtl.algorithms.penalties.penalty import Linked, Penalty, columns
@@ -71,6 +72,8 @@ class Objective:
             raise ConfigError(f"--{changing[0]} changes its objective")
         if plan.method._sharing is Sharing.SIGNED_MODELS:
             raise ConfigError("a screened penalty gives a posterior mean, and minimises no objective")
+        if learns_strength(plan.method):
+            raise ConfigError("strength=auto gives a posterior mean, and minimises no objective")
         honest = [rank for rank in range(plan.topology.size) if rank not in plan.byzantine]
         tasks = [node.task for node in plan.nodes(honest)]
         if not all(isinstance(task, LinearTask) and isinstance(task, Smooth) for task in tasks):
