@@ -23,7 +23,7 @@ from dmtl.study._comparison import Outline, keep_varied, outline_config
 from dmtl.study._references import Networks, has_open_bound, make_reference, set_open_bounds, share_rank_order
 from dmtl.study._results import Grid
 from dmtl.study._shared_scale import TRUTHFUL_SCALES, needs_truthful_scales
-from dmtl.study._shared_solver import choose_solvers, describe_solvers, set_solver
+from dmtl.study._shared_solver import choose_solvers, describe_solvers, has_own_solver, set_solver
 from dmtl.study.grid import Study, combinations
 from dmtl.study.runs import Done, compute, key_of, known, name_weakness
 
@@ -102,13 +102,17 @@ def plan_study(
     has_reference = _needs_reference(study)
     cells = list(list_settings(study, number, read, mpi, inferences))
     matched = [raw for values, raw in cells if not values["seed"] and number >= FIRST_FORMAT_WITH_MATCHED_CELLS]
-    solvers = choose_solvers(matched)
+    self_solving = [raw for raw in matched if has_own_solver(raw)]
+    solvers = choose_solvers(raw for raw in matched if raw not in self_solving)
     scales = {"truthful_scales": True} if needs_truthful_scales(matched) else {}
     notes = describe_solvers(solvers) + [TRUTHFUL_SCALES] * bool(scales)
     asked: dict[str, Outline] = {}
     outline: Outline = {}
+    shared = solvers
     for values, given in cells:
-        raw = set_solver(given, solvers) | scales
+        if not values["seed"]:
+            shared = {} if given in self_solving else solvers
+        raw = set_solver(given, shared) | scales
         outline = outline if values["seed"] else outline_config(load(_read_cell(study, values, read)))
         key = key_of(raw) + suffix
         first_seed = first_seed if values["seed"] else raw

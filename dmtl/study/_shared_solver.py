@@ -3,7 +3,8 @@
 The planner takes the fast solver from a run with a screen, attackers or imperfect links. Beside a cell that keeps it,
 the difference between the solvers would pass for the cost of the screen or the harm of the attack. So if one cell of a
 method loses that solver, all do. They share the local solves of ``--screen auto`` unless some cell needs gradient
-steps. A cell whose settings name a solver or a form keeps it if it can.
+steps. A cell whose settings name a solver or a form keeps it if it can. A cell that learns its strength has no
+choice of solver, and takes no part in this.
 """
 
 from __future__ import annotations
@@ -15,12 +16,14 @@ from typing import Any
 from dmtl.algorithms.common.solvers import allows_fast_solver
 from dmtl.core._decision import METHOD
 from dmtl.core.errors import CompatibilityError
+from dmtl.experiment._defence.auto_screen import is_auto
+from dmtl.experiment._defence.bounds import has_learnt_strength
 from dmtl.experiment.config import load
 from dmtl.experiment.families import is_variant
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.specs import make, parse
 
-__all__ = ["choose_solvers", "describe_solvers", "set_solver"]
+__all__ = ["choose_solvers", "describe_solvers", "has_own_solver", "set_solver"]
 
 Settings = Mapping[str, Any]
 Solvers = Mapping[str, Mapping[str, str]]
@@ -28,6 +31,14 @@ Solvers = Mapping[str, Mapping[str, str]]
 
 _NO_BEARING = ("algorithm", "data", "tasks", "test", "rounds")
 """Of the cells that differ only in these, one is planned, because each job of an array has to do so."""
+
+
+def has_own_solver(raw: Settings) -> bool:
+    """Return whether a cell has ``laplacian:strength=auto``, by its settings or by the choice of ``--screen auto``."""
+    config = load(raw)
+    if config.algorithm["name"] == "laplacian" and is_auto(config) and (run := _try_plan(raw)):
+        config = run.config
+    return has_learnt_strength(config)
 
 
 def choose_solvers(cells: Iterable[Settings]) -> Solvers:
