@@ -37,7 +37,7 @@ main()
 """
 UNUSED = (
     *("scipy", "pandas", "sklearn", "torch", "numba", "matplotlib", "rich"),
-    *("dmtl._mixed.fit", "dmtl.algorithms._auto.mixed", "dmtl.algorithms._auto.networks", "dmtl.algorithms.lifts"),
+    *("dmtl._mixed.fit", "dmtl.algorithms._mixed_model", "dmtl.algorithms._median_pull", "dmtl.algorithms.lifts"),
     *("dmtl.algorithms.one_model", "dmtl.attacks.forge", "dmtl.data.file", "dmtl.data.tables.table"),
     *("dmtl.experiment._auto", "dmtl.experiment._tuning_folds", "dmtl.results.report", "dmtl.runtime.links.arrivals"),
     *("importlib.metadata", "dmtl.algorithms.wrappers.certified", "dmtl.algorithms.wrappers.personal"),

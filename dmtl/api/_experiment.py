@@ -16,7 +16,7 @@ from typing import Any
 from dmtl.core.errors import ConfigError
 from dmtl.data._frame import Frame
 from dmtl.data.pool import Data
-from dmtl.experiment._inferences import log_inferences
+from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment._shorthands import SHORTHANDS, expand_shorthands
 from dmtl.experiment.config import Config
 from dmtl.experiment.settings import combine, to_spec

@@ -13,7 +13,7 @@ from dmtl.api._fitting.whole_job import gather_results, shares_errors
 from dmtl.api._history import list_evaluations
 from dmtl.core.errors import TransportError
 from dmtl.experiment._defence.cut_warnings import warn_of_cuts
-from dmtl.experiment._inferences import log_inferences
+from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment.plan import Plan
 from dmtl.results._defence import judge_events
 from dmtl.results._model._wild_counts import WILD_COUNTS

@@ -26,8 +26,8 @@ from dmtl.api._history import list_evaluations
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.tables.table import Text
 from dmtl.experiment._defence.budget import with_budget
-from dmtl.experiment._inferences import log_inferences
-from dmtl.experiment._rank_order import may_name_nodes
+from dmtl.experiment._planner.inferences import log_inferences
+from dmtl.experiment._planner.rank_order import may_name_nodes
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.settings import gathered, overridden

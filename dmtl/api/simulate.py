@@ -28,7 +28,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying
 from dmtl.experiment._defence.cut_warnings import warn_of_cuts
-from dmtl.experiment._inferences import log_inferences
+from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.network.generators.common import GraphGenerator

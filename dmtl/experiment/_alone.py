@@ -36,7 +36,7 @@ def plan_local(local: Local, draft: Draft) -> Plan:
     if local.best and (draft.config.stream or is_network or loss == "hinge"):
         raise CompatibilityError("'local' has best=true, which is not for streams, networks or hinge. Leave it out.")
     if is_network and local == Local() and not draft.config.stream:
-        from dmtl.algorithms._auto.networks._median_pull import MedianPull  # Only networks need that package.
+        from dmtl.algorithms._median_pull.method import MedianPull  # Only networks need that package.
 
         method = Local(steps=MedianPull().steps, optimizer="adam")
         changes = list_changes(local, method, "'local' trains a neural network as 'median-pull' does.")
@@ -64,7 +64,7 @@ def score_alone(plan: Plan, nodes: Sequence[Node]) -> dict[int, Mapping[str, flo
     data = run_data.prepare_baseline()
     if not (data and data.has_scale):
         return {}
-    from dmtl.algorithms._auto.alone import fit_once  # Other runs need not load it.
+    from dmtl.algorithms._alone import fit_once  # Other runs need not load it.
 
     first = nodes[0].task
     count = _SAMPLED_RANKS + isinstance(first, LeastSquaresTask) * _BATCHED_NUMBERS // first.dim**2

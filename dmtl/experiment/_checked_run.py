@@ -29,8 +29,8 @@ from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
 from dmtl.experiment._caches import once
-from dmtl.experiment._decisions import Settings
 from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
+from dmtl.experiment._planner.decisions import Settings
 from dmtl.experiment._rank_tasks import RankTasks, TaskCache
 from dmtl.experiment.builder import Builder
 from dmtl.experiment.config import Config

@@ -14,9 +14,9 @@ from dmtl.experiment._checked_run import Plan
 __all__ = ["find_planner"]
 
 _PLANNERS = {
-    "dmtl.algorithms._auto.mixed.method:Auto": "_auto.choice:plan_auto",
-    "dmtl.algorithms._auto.mixed.method:MixedModel": "_auto.mixed_setup:plan_mixed_model",
-    "dmtl.algorithms._auto.wide.empirical_bayes:EmpiricalBayes": "_auto.sealed_setup:plan_empirical_bayes",
+    "dmtl.algorithms._mixed_model.method:Auto": "_auto.choice:plan_auto",
+    "dmtl.algorithms._mixed_model.method:MixedModel": "_auto.mixed_setup:plan_mixed_model",
+    "dmtl.algorithms._empirical_bayes.method:EmpiricalBayes": "_auto.sealed_setup:plan_empirical_bayes",
     "dmtl.algorithms.coupled.local:Local": "_alone:plan_local",
 }
 """Functions of this package, for subclasses first. They are loaded on demand, because most runs need none."""

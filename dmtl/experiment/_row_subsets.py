@@ -30,7 +30,7 @@ from numpy.typing import NDArray
 from dmtl._mixed.own_task import make_own_tasks, make_tasks_from_sums
 from dmtl._mixed.pooled import fit_pooled
 from dmtl._mixed.summary import Design, summarise_numbers
-from dmtl.algorithms._auto.mixed.subsets import Subset, TestRows
+from dmtl.algorithms._mixed_model.subsets import Subset, TestRows
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mask, Vec

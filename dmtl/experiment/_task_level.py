@@ -30,7 +30,7 @@ def warn_of_task_level_columns(
 
     ``own`` is given if the pool has the rows of this process only. All processes then call this function together.
     """
-    absorbs_effects = is_instance_of(method, "dmtl.algorithms._auto.wide.empirical_bayes:EmpiricalBayes")
+    absorbs_effects = is_instance_of(method, "dmtl.algorithms._empirical_bayes.method:EmpiricalBayes")
     if not absorbs_effects or len(rows) < 2:
         return []
     if isinstance(task, GivenTasks):

@@ -66,7 +66,7 @@ from dmtl.data.split import (
 from dmtl.experiment._caches import BatchedCache, once
 from dmtl.experiment._data_warnings import column_name, warn_of_gaps, warn_of_scales
 from dmtl.experiment._earlier_run import EarlierRun
-from dmtl.experiment._scales import is_scale_part_of_model
+from dmtl.experiment._planner.scales import is_scale_part_of_model
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.rough import rough_rows, rough_tasks
 from dmtl.experiment.saved_models import Model

@@ -35,7 +35,7 @@ from dmtl.screens.average import Average
 from dmtl.screens.compiled import use_sums
 
 if TYPE_CHECKING:
-    from dmtl.algorithms._auto.alone import LocalFits
+    from dmtl.algorithms._alone import LocalFits
     from dmtl.attacks._teaching import Backdoor
 
 __all__ = ["NodeFactory", "common_smoothness", "lipschitz"]
@@ -136,7 +136,7 @@ class NodeFactory:
 
     def _add_personalising(self, method: Algorithm[Any], rank: int, task: Task, is_tuned: bool) -> Algorithm[Any]:
         """Wrap the method in the last step."""
-        from dmtl.algorithms._auto.alone import AUTO_PARAMETERS
+        from dmtl.algorithms._alone import AUTO_PARAMETERS
         from dmtl.algorithms.wrappers._personalised.method import Personalised  # Other runs need not load it.
         from dmtl.legacy._group_step import choose_group_step
 

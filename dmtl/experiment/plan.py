@@ -4,8 +4,8 @@ Every entry point calls ``plan``, which runs three ``stages``: the network, the 
 a pure function of the configuration and the number of ranks, so all processes compute the same plan, however the ranks
 are divided among them. They compare it before round 0, so an error is reported once and no rank waits for ever.
 
-The user's request stays as it is, and each decision is recorded with its reason; see ``_decisions``. Three functions
-make the decisions, each from top to bottom:
+The user's request stays as it is, and each decision is recorded with its reason; see ``_planner.decisions``. Three
+functions make the decisions, each from top to bottom:
 
 * ``_make_plan`` decides what comes before the method, and what needs the finished tasks.
 * ``_plan_method`` decides the defence of one method. A method with a function in ``_planners``, such as ``auto``, may
@@ -26,24 +26,24 @@ from dmtl.core.types import Method
 from dmtl.data.collective import Collective
 from dmtl.data.partition import MoreTasksError
 from dmtl.experiment._checked_run import Plan, settings_of, vary, with_settings
-from dmtl.experiment._decisions import Settings, has_auto_screen, list_sentences, name_method_and_screen
 from dmtl.experiment._defence.auto_screen import (
     DefenceRules,
 )
 from dmtl.experiment._defence.budget import decide_budgets
 from dmtl.experiment._defence.choice import decide_screen
 from dmtl.experiment._defence.precedence import decide_screened_form
-from dmtl.experiment._evaluations import decide_evaluations
-from dmtl.experiment._exact_local import decide_exact_local
-from dmtl.experiment._images import decide_step_size
-from dmtl.experiment._inferences import decide_attack, list_explanations
 from dmtl.experiment._own_components import explain_knowledge
-from dmtl.experiment._personalising import can_personalise, decide_personalising
+from dmtl.experiment._planner.decisions import Settings, has_auto_screen, list_sentences, name_method_and_screen
+from dmtl.experiment._planner.evaluations import decide_evaluations
+from dmtl.experiment._planner.exact_local import decide_exact_local
+from dmtl.experiment._planner.images import decide_step_size
+from dmtl.experiment._planner.inferences import decide_attack, list_explanations
+from dmtl.experiment._planner.personalising import can_personalise, decide_personalising
+from dmtl.experiment._planner.rounds import agree_on_rounds, decide_rounds
+from dmtl.experiment._planner.scales import decide_scales
+from dmtl.experiment._planner.situation import Situation
+from dmtl.experiment._planner.strength import decide_strength
 from dmtl.experiment._planners import find_planner
-from dmtl.experiment._rounds import agree_on_rounds, decide_rounds
-from dmtl.experiment._scales import decide_scales
-from dmtl.experiment._situation import Situation
-from dmtl.experiment._strength import decide_strength
 from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment.config import Config, Planning, true_format
 from dmtl.experiment.solvers import count_batches, decide_solver

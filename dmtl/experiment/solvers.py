@@ -10,9 +10,9 @@ from dmtl.core._decision import METHOD, Circumstances
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Curved, Proximable, Task
 from dmtl.core.types import Method, Needs, Screen
-from dmtl.experiment._decisions import Settings
 from dmtl.experiment._defence.bounds import exposed
-from dmtl.experiment._situation import Situation
+from dmtl.experiment._planner.decisions import Settings
+from dmtl.experiment._planner.situation import Situation
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.termination import certifies
 from dmtl.formats.table import FIRST_FORMAT_WITH_HELD_OUT_SCORES

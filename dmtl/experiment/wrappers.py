@@ -16,13 +16,13 @@ from dmtl.experiment.termination import GAP, parse_stop
 
 __all__ = ["as_shared", "private_layers", "trains_private_layers", "wrapped"]
 
-_MEDIAN_PULL = "dmtl.algorithms._auto.networks._median_pull:MedianPull"
+_MEDIAN_PULL = "dmtl.algorithms._median_pull.method:MedianPull"
 
 
 def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
     """Apply the wrappers that the configuration asks for, from the inside out: private layers, stream, stop."""
     if trains_private_layers(method) and (method.hold_out or config.private):
-        from dmtl.algorithms._auto.networks._validated_pull import ValidatedPull  # Only networks need that package.
+        from dmtl.algorithms._median_pull.validated_pull import ValidatedPull  # Only networks need that package.
 
         method = ValidatedPull(method, private_layers(config) if config.private else ())
     elif config.private:

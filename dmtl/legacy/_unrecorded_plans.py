@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment._personalising import LOSSES, list_method_obstacles
+from dmtl.experiment._planner.personalising import LOSSES, list_method_obstacles
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.registry import BUILTIN
 from dmtl.experiment.specs import NESTED_KINDS, make, settings

@@ -203,6 +203,20 @@ MOVED = {
     **_public("results", "results._model", "adapt class_scores contrasts curves effects evaluate fit_record flagged"),
     **_public("results", "results._model", "intervals model_choice new_tasks summarise summary summary_display"),
     "study.published._transformer": "study.published._character_model",
+    "algorithms._auto": "algorithms",
+    "algorithms._auto.alone": "algorithms._alone",
+    "algorithms._auto.mixed": "algorithms._mixed_model",
+    "algorithms._auto.networks": "algorithms._median_pull",
+    "algorithms._auto.wide": "algorithms._empirical_bayes",
+    "algorithms._empirical_bayes.empirical_bayes": "algorithms._empirical_bayes.method",
+    "algorithms._median_pull._median_pull": "algorithms._median_pull.method",
+    **_public("algorithms._empirical_bayes", "algorithms._empirical_bayes", "averaging candidates common_part hedging"),
+    **_public("algorithms._empirical_bayes", "algorithms._empirical_bayes", "judging numbers posterior records rows"),
+    **_public("algorithms._empirical_bayes", "algorithms._empirical_bayes", "sealed spectrum unseen votes"),
+    **_public("algorithms._median_pull", "algorithms._median_pull", "probe pull_checks record validated_pull"),
+    **_public("algorithms._mixed_model", "algorithms._mixed_model", "relay shared_folds"),
+    **_public("experiment", "experiment._planner", "decisions evaluations images inferences personalising rank_order"),
+    **_public("experiment", "experiment._planner", "rounds scales situation"),
 }
 """former path -> successor, both without ``dmtl.``"""
 

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from dmtl.core.node import NodeState
-from dmtl.experiment._inferences import log_inferences
+from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment.config import Config, load
 from dmtl.peer._exchange.backend import Connection
 from dmtl.peer._exchange.records import LoggingNode

@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import LostEdge, ProtocolAttack
-from dmtl.experiment._inferences import log_inferences
+from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.peer._exchange.backend import Connection
 from dmtl.peer._exchange.records import LoggingNode
 from dmtl.peer.join import override_settings, thread_context

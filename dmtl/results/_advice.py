@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from dmtl.experiment._defence._neural_screen import NETWORK_LOSSES
-from dmtl.experiment._strength import ADAPTIVE_LOSSES
+from dmtl.experiment._planner.strength import ADAPTIVE_LOSSES
 from dmtl.experiment.config import Planning
 from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES, is_variant
 from dmtl.experiment.termination import certifies

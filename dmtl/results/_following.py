@@ -7,7 +7,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from statistics import fmean
 from typing import Any
 
-from dmtl.algorithms._auto.networks._record import NEGLIGIBLE, Obstacle
+from dmtl.algorithms._median_pull.record import NEGLIGIBLE, Obstacle
 from dmtl.core.node import Node, NodeState
 
 __all__ = ["FOLLOWING_METRICS", "collect_following", "describe_following"]

@@ -14,7 +14,7 @@ from typing import Any
 
 from dmtl.core._observations import LINEAR_LOSSES
 from dmtl.experiment._alone import NETWORK_LOSSES
-from dmtl.experiment._scales import is_scale_part_of_model
+from dmtl.experiment._planner.scales import is_scale_part_of_model
 from dmtl.experiment.registry import BUILTIN, find
 from dmtl.results.report.reader import spec_text
 

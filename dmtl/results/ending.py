@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
-from dmtl.experiment._rank_order import has_former_order
+from dmtl.experiment._planner.rank_order import has_former_order
 from dmtl.experiment.termination import NOT_CONVERGED, describe_change, describe_unconverged, find_trend, measure_change
 from dmtl.formats._run_files import LARGEST_EVENTS, choose_files
 from dmtl.formats.numbers import NewerFormatError

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import cached_property
 
 from dmtl.core.node import Node, NodeState
-from dmtl.experiment._evaluations import can_sample
+from dmtl.experiment._planner.evaluations import can_sample
 from dmtl.experiment.plan import Plan
 from dmtl.results._sampled_rows import SAMPLED_ROWS
 from dmtl.runtime.evaluation import Evaluation

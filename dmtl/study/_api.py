@@ -17,7 +17,7 @@ from dmtl.api._experiment import describe_experiment
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
 from dmtl.data.tables.frames import to_pandas
-from dmtl.experiment._inferences import log_inferences
+from dmtl.experiment._planner.inferences import log_inferences
 from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine, spelled
 from dmtl.results.report.reader import spec_text
 from dmtl.runtime.observers import warn

@@ -10,8 +10,8 @@ import msgspec
 
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._defence.budget import choose_budget, list_open_budgets, with_budget
-from dmtl.experiment._rank_order import choose_rank_order, may_name_nodes
-from dmtl.experiment._scales import is_scale_part_of_model
+from dmtl.experiment._planner.rank_order import choose_rank_order, may_name_nodes
+from dmtl.experiment._planner.scales import is_scale_part_of_model
 from dmtl.experiment.config import Config, load, true_format
 from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import describe_screen, make, make_screen

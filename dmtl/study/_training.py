@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from statistics import fmean
 from typing import Any, NamedTuple, cast
 
-from dmtl.algorithms._auto.networks._median_pull import ADAM_STEP, MedianPull
-from dmtl.algorithms._auto.networks._validated_pull import ValidatedPull
+from dmtl.algorithms._median_pull.method import ADAM_STEP, MedianPull
+from dmtl.algorithms._median_pull.validated_pull import ValidatedPull
 from dmtl.algorithms.common.solvers import Accelerated, is_accelerated, takes_proximal_steps
 from dmtl.algorithms.coupled.local import Local, is_plain_local
 from dmtl.algorithms.lifts.lifted import Lifted

@@ -19,7 +19,7 @@ PATIENT = [
     and not issubclass(find("algorithm", name), CentralMethod)
     and name != "drom"  # its regret is bounded and it has no limit
     and name not in ("auto", "empirical-bayes")  # its prior is fixed after 60 rounds, by the votes that have arrived
-    and name != "mixed-model"  # its schedule needs the delays declared: mixed/test_gossip.py has equal bits with them
+    and name != "mixed-model"  # Its schedule needs the delays declared; mixed_model/test_gossip.py tests that.
 ]
 """methods that take late messages"""
 STEADY: dict[str, dict[str, object]] = {

@@ -7,7 +7,7 @@ import pytest
 import dmtl
 from dmtl.experiment import registry
 from dmtl.experiment._aliases import ABSENT, ALIASES, simplify
-from dmtl.experiment._inferences import list_explanations
+from dmtl.experiment._planner.inferences import list_explanations
 from dmtl.experiment._translation import translate
 from dmtl.experiment.registry import BUILTIN, find
 from dmtl.experiment.settings import gathered

@@ -7,7 +7,7 @@ from safetensors.numpy import load as load_arrays
 from safetensors.numpy import save
 
 import dmtl
-from dmtl.algorithms._auto.mixed import session
+from dmtl.algorithms._mixed_model import session
 from dmtl.core._inference import Flag, Inference
 from dmtl.experiment._stored_inference import OwnPosterior, compress_own, own_arrays, read_own
 from dmtl.experiment.config import load

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from dmtl.algorithms._auto.alone import learn_alone
+from dmtl.algorithms._alone import learn_alone
 from dmtl.core.errors import ConfigError
 from dmtl.study.board import NONE, Board
 from dmtl.study.kept import ALONE, BLIND, CENTRAL, KEPT, built, error_of, measured

@@ -10,10 +10,10 @@ import networkx as nx
 import numpy as np
 
 from dmtl._mixed.summary import Design
-from dmtl.algorithms._auto.mixed.gossip import Gossip
-from dmtl.algorithms._auto.mixed.method import MixedModel
-from dmtl.algorithms._auto.mixed.records import Codec
-from dmtl.algorithms._auto.mixed.session import Session
+from dmtl.algorithms._mixed_model.gossip import Gossip
+from dmtl.algorithms._mixed_model.method import MixedModel
+from dmtl.algorithms._mixed_model.records import Codec
+from dmtl.algorithms._mixed_model.session import Session
 from dmtl.algorithms._relay.schedule import count_passes, plan_schedule
 from dmtl.algorithms._relay.selection import Selection
 from dmtl.algorithms.common.slopes import in_numbers

@@ -18,7 +18,7 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms._auto.alone import LocalFits, fit_alone, fit_once
+from dmtl.algorithms._alone import LocalFits, fit_alone, fit_once
 from dmtl.algorithms.coupled._couplings import use_couplings
 from dmtl.algorithms.coupled._posteriors import (
     FIRST_VOTE,

@@ -19,7 +19,7 @@ import numpy as np
 from dmtl._mixed.alone import CANCELLATION
 from dmtl._mixed.evidence import normalise
 from dmtl._mixed.ridge_prior import compute_log_prior
-from dmtl.algorithms._auto.alone import LocalFit
+from dmtl.algorithms._alone import LocalFit
 from dmtl.algorithms.wrappers._personalised.own_rows import compute_median
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import LEVEL_VAR, Likelihood

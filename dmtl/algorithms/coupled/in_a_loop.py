@@ -23,9 +23,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._auto.mixed.method import Auto
-from dmtl.algorithms._auto.networks._median_pull import MedianPull
-from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
+from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes
+from dmtl.algorithms._median_pull.method import MedianPull
+from dmtl.algorithms._mixed_model.method import Auto
 from dmtl.algorithms.coupled._bounded_pull import BoundedPull
 from dmtl.algorithms.coupled.laplacian import Laplacian, learns_strength
 from dmtl.algorithms.coupled.network_lasso import NetworkLasso

@@ -89,7 +89,7 @@ class Local(Algorithm[State | AdamState]):
             if self.momentum:
                 raise ConfigError("'local' has a momentum, and optimizer=adam its own. Leave momentum out.")
             if self.step_size is None:
-                from dmtl.algorithms._auto.networks._median_pull import ADAM_STEP  # Only networks need that package.
+                from dmtl.algorithms._median_pull.method import ADAM_STEP  # Only networks need that package.
 
                 object.__setattr__(self, "step_size", ADAM_STEP)
 
@@ -97,7 +97,7 @@ class Local(Algorithm[State | AdamState]):
     def _default_rounds(self) -> int:  # type: ignore[override]
         if self.optimizer != "adam":
             return int(bool(self.best or self.exact))
-        from dmtl.algorithms._auto.networks._median_pull import MedianPull
+        from dmtl.algorithms._median_pull.method import MedianPull
 
         return MedianPull._default_rounds
 
@@ -124,7 +124,7 @@ class Local(Algorithm[State | AdamState]):
         if self.exact:
             return State(_minimise(task, x0))
         if self.best:
-            from dmtl.algorithms._auto.alone import learn_alone  # Other runs need not load it.
+            from dmtl.algorithms._alone import learn_alone  # Other runs need not load it.
 
             return State(learn_alone([task])[0].astype(x0.dtype))
         if self.optimizer == "adam":

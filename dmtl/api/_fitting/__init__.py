@@ -8,8 +8,8 @@ A fit passes through these modules::
     experiment/_row_subsets.py          divides each task's rows: all, the complete ones, those outside each fold
     experiment/_auto/mixed_setup.py     summarises these subsets, and announces one seal for each task
     runtime/runner.py                   drives the rounds
-      algorithms/_auto/mixed/gossip.py  each rank relays; in flooding.py a process does it for all its ranks
-        _relay.py, _shared_folds.py     processes fetch missing records, and divide the folds
+      algorithms/_mixed_model/gossip.py each rank relays; in flooding.py a process does it for all its ranks
+        relay.py, shared_folds.py       processes fetch missing records, and divide the folds
       _mixed/fit.py, own_task.py        screen and population, once in a process; then each task's model
       _mixed/findings.py                effects, certified intervals, flags
     results/_model/validation.py        the errors on the folds

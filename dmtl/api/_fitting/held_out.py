@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms._auto.alone import learn_alone
+from dmtl.algorithms._alone import learn_alone
 from dmtl.core.arrays import Mat
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Dataset, Pool, RowValues

@@ -17,9 +17,9 @@ from statistics import median_low
 
 import numpy as np
 
-from dmtl.algorithms._auto.networks._median_pull import ADAM_STEP
-from dmtl.algorithms._auto.networks._record import bound_losses
-from dmtl.algorithms._auto.networks._validated_pull import prepare_trial
+from dmtl.algorithms._median_pull.method import ADAM_STEP
+from dmtl.algorithms._median_pull.record import bound_losses
+from dmtl.algorithms._median_pull.validated_pull import prepare_trial
 from dmtl.algorithms.local_steps.steps import Moments, adam
 from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Vec

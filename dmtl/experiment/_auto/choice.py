@@ -6,9 +6,9 @@ from dataclasses import replace
 from statistics import median_high
 
 from dmtl._inputs.advice import advise
-from dmtl.algorithms._auto.mixed.method import Auto, MixedModel
-from dmtl.algorithms._auto.networks._median_pull import MedianPull
-from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
+from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes
+from dmtl.algorithms._median_pull.method import MedianPull
+from dmtl.algorithms._mixed_model.method import Auto, MixedModel
 from dmtl.core._decision import METHOD, Decision, Notice
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood

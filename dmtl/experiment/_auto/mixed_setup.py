@@ -13,12 +13,12 @@ import numpy as np
 from dmtl._inputs.advice import advise
 from dmtl._mixed.coding import Coding
 from dmtl._mixed.summary import Design
-from dmtl.algorithms._auto.alone import AUTO_PARAMETERS
-from dmtl.algorithms._auto.mixed.byzantine import ByzantineGossip, FitRehearsal, falsify
-from dmtl.algorithms._auto.mixed.gossip import Gossip
-from dmtl.algorithms._auto.mixed.method import MixedModel
-from dmtl.algorithms._auto.mixed.records import Codec
-from dmtl.algorithms._auto.mixed.session import Session
+from dmtl.algorithms._alone import AUTO_PARAMETERS
+from dmtl.algorithms._mixed_model.byzantine import ByzantineGossip, FitRehearsal, falsify
+from dmtl.algorithms._mixed_model.gossip import Gossip
+from dmtl.algorithms._mixed_model.method import MixedModel
+from dmtl.algorithms._mixed_model.records import Codec
+from dmtl.algorithms._mixed_model.session import Session
 from dmtl.algorithms._relay.schedule import Schedule, count_passes, plan_schedule
 from dmtl.algorithms._relay.selection import Selection, count_affordable, count_former_nearest, make_tie_breaker
 from dmtl.attacks.silent import Silent
@@ -29,7 +29,7 @@ from dmtl.core.likelihood import Likelihood
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.data.sparse import entries
 from dmtl.experiment._checked_run import datasets_of, settings_of, tasks_of, with_settings
-from dmtl.experiment._rounds import decide_relay_rounds
+from dmtl.experiment._planner.rounds import decide_relay_rounds
 from dmtl.experiment._row_subsets import add_subsets, fit_pooled_models
 from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.config import Config, true_format

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl.algorithms._auto.wide._records import FormerSeals, write_payload
-from dmtl.algorithms._auto.wide.empirical_bayes import MOST_FEATURES, EmpiricalBayes, count_features
+from dmtl.algorithms._empirical_bayes.method import MOST_FEATURES, EmpiricalBayes, count_features
+from dmtl.algorithms._empirical_bayes.records import FormerSeals, write_payload
 from dmtl.algorithms._relay.seal import SECRET_DECIMALS, Author, Seals
 from dmtl.attacks._records import forge_first_records
 from dmtl.attacks.forge import Forge
@@ -27,8 +27,8 @@ from dmtl.experiment.termination import GAP, parse_stop
 from dmtl.formats.table import FIRST_FORMAT_WITH_TRUST
 
 if TYPE_CHECKING:  # They load much of scipy, which a run of the mixed model does not need.
-    from dmtl.algorithms._auto.wide._judging import Judge
-    from dmtl.algorithms._auto.wide._sealed import Sealed
+    from dmtl.algorithms._empirical_bayes.judging import Judge
+    from dmtl.algorithms._empirical_bayes.sealed import Sealed
 
 __all__ = ["find_obstacle_to_seals", "has_sparse_models", "list_obstacles", "make_author", "plan_empirical_bayes"]
 
@@ -58,7 +58,7 @@ def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
             f"with more features than that. Here a task has {task.dim:,} parameters and {rows:,} rows. Give fewer, or "
             + advise("algorithm", "network-lasso", "use {}.")
         )
-    from dmtl.algorithms._auto.wide._sealed import Sealed
+    from dmtl.algorithms._empirical_bayes.sealed import Sealed
 
     seals = (FormerSeals if true_format(plan.config) < FIRST_FORMAT_WITH_TRUST else Seals)("empirical-bayes")
     return vary(plan, algorithm=Sealed.for_task(method, seals, task, bool(plan.config.shared_rows)), setup=_seal)
@@ -92,7 +92,7 @@ def has_sparse_models(plan: Plan) -> bool:
 
 def _make_judge(task: Likelihood) -> Judge:
     """Return the judge of a task. Only counts need the local model, which takes time."""
-    from dmtl.algorithms._auto.wide._judging import Judge
+    from dmtl.algorithms._empirical_bayes.judging import Judge
 
     rows = task._observations(keeps_sparse=True)
     return Judge(task, task.alone()[0] if rows and rows.family == "poisson" else np.zeros(task.dim))

@@ -20,7 +20,7 @@ from dmtl.core.types import Method, Needs
 from dmtl.experiment._defence.auto_screen import ASSUMED_SHARE, suits_network, takes_screen
 from dmtl.experiment._defence.budget import bind_screened
 from dmtl.experiment._defence.payload import find_payload, sends_unknown_vectors
-from dmtl.experiment._situation import Situation
+from dmtl.experiment._planner.situation import Situation
 from dmtl.experiment.config import Config
 from dmtl.experiment.specs import Spec
 from dmtl.experiment.stages.network import Network

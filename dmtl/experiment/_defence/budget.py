@@ -18,8 +18,8 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core._decision import Notice
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method, Needs
-from dmtl.experiment._decisions import Settings
 from dmtl.experiment._defence.bounds import exposed
+from dmtl.experiment._planner.decisions import Settings
 from dmtl.experiment.specs import BUDGETS, Given, Spec, describe_screen, make_screen
 from dmtl.experiment.specs import settings as list_settings
 from dmtl.experiment.stages.network import Network

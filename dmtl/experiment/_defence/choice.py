@@ -9,7 +9,6 @@ from dmtl.core._decision import Notice
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Method
 from dmtl.experiment._checked_run import Plan, settings_of, tasks_of, vary, with_settings
-from dmtl.experiment._decisions import Settings, has_auto_screen
 from dmtl.experiment._defence._neural_screen import NETWORK_LOSSES, choose_neural_screen
 from dmtl.experiment._defence.auto_screen import (
     JUDGING_SCREEN,
@@ -19,7 +18,8 @@ from dmtl.experiment._defence.auto_screen import (
 )
 from dmtl.experiment._defence.guarantee import Guarantee, assess_guarantee
 from dmtl.experiment._defence.screen_checks import BEYOND
-from dmtl.experiment._situation import Situation
+from dmtl.experiment._planner.decisions import Settings, has_auto_screen
+from dmtl.experiment._planner.situation import Situation
 from dmtl.experiment.specs import Spec
 
 __all__ = [

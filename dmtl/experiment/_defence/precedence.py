@@ -5,8 +5,8 @@ from __future__ import annotations
 from dmtl.core._decision import list_changes
 from dmtl.core._needs import Sharing
 from dmtl.core.types import Method
-from dmtl.experiment._decisions import Settings
 from dmtl.experiment._defence.auto_screen import DefenceRules, is_auto
+from dmtl.experiment._planner.decisions import Settings
 
 __all__ = ["decide_screened_form", "drop_conflicting_options"]
 

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import numpy as np
 
-from dmtl.algorithms._auto.alone import learn_alone
+from dmtl.algorithms._alone import learn_alone
 from dmtl.algorithms._relay.schedule import plan_schedule
 from dmtl.algorithms._relay.seal import Seals
 from dmtl.algorithms._relay.selection import Selection, make_tie_breaker
@@ -26,7 +26,7 @@ from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, list_obst
 from dmtl.experiment._checked_run import datasets_of, settings_of, tasks_of, with_settings
 from dmtl.experiment._defence.auto_screen import is_auto
 from dmtl.experiment._defence.precedence import drop_conflicting_options
-from dmtl.experiment._rounds import decide_relay_rounds
+from dmtl.experiment._planner.rounds import decide_relay_rounds
 from dmtl.experiment.config import true_format
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.formats.table import FIRST_FORMAT_WITH_SELECTION

@@ -12,9 +12,9 @@ from dmtl.core._needs import Sharing
 from dmtl.core.types import Method
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.experiment._checked_run import vary
-from dmtl.experiment._decisions import Settings
 from dmtl.experiment._defence.auto_screen import DefenceRules
 from dmtl.experiment._defence.powerless import find_powerless
+from dmtl.experiment._planner.decisions import Settings
 from dmtl.experiment._planners import find_planner
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.stages.network import Byzantine

@@ -16,12 +16,12 @@ from dmtl.core.types import Method, Needs
 from dmtl.data._auto_features import AutoFeatures
 from dmtl.data._shared_rows import has_shared_rows
 from dmtl.data.collective import Collective
-from dmtl.experiment._decisions import Settings, has_auto_screen
 from dmtl.experiment._defence.auto_screen import DefenceRules
-from dmtl.experiment._images import with_image_shape
-from dmtl.experiment._inferences import check_honest_rank
-from dmtl.experiment._rank_order import choose_rank_order
-from dmtl.experiment._situation import Situation
+from dmtl.experiment._planner.decisions import Settings, has_auto_screen
+from dmtl.experiment._planner.images import with_image_shape
+from dmtl.experiment._planner.inferences import check_honest_rank
+from dmtl.experiment._planner.rank_order import choose_rank_order
+from dmtl.experiment._planner.situation import Situation
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.specs import Spec, describe, explicit, make, optional
 from dmtl.experiment.stages._own_rows import keep_own_rows

@@ -6,7 +6,7 @@ Each task sits on the node of its name, also if the names are numbers. Both may 
 nodes by several attributes, and a task of a Stata file has a code beside its label. The two namings that have most
 names in common are compared. Nodes 0 to n - 1 or 1 to n that are not the names of the tasks only count them, and so
 take the tasks in their order. Any other disagreement is refused, since a guess would give tasks other neighbours.
-``_rank_order`` decides whether the nodes then move to the tasks, or the tasks to the nodes.
+``_planner.rank_order`` decides whether the nodes then move to the tasks, or the tasks to the nodes.
 """
 
 from __future__ import annotations

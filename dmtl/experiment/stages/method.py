@@ -6,11 +6,11 @@ from typing import Any
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.core.types import Algorithm, Method, Screen
-from dmtl.experiment._decisions import Settings, has_auto_screen
 from dmtl.experiment._defence.auto_screen import asks_screen
 from dmtl.experiment._defence.powerless import warn_of_powerless
 from dmtl.experiment._own_components import warn_of_ignored_batches
-from dmtl.experiment._situation import Situation
+from dmtl.experiment._planner.decisions import Settings, has_auto_screen
+from dmtl.experiment._planner.situation import Situation
 from dmtl.experiment.checks import check_run
 from dmtl.experiment.config import Config
 from dmtl.experiment.specs import make

@@ -7,9 +7,9 @@ from typing import Any, cast
 
 import numpy as np
 
-from dmtl.algorithms._auto.networks._median_pull import MedianPull
-from dmtl.algorithms._auto.networks._probe import Probe
-from dmtl.algorithms._auto.networks._record import Record
+from dmtl.algorithms._median_pull.method import MedianPull
+from dmtl.algorithms._median_pull.probe import Probe
+from dmtl.algorithms._median_pull.record import Record
 from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Inbox, Vec, View

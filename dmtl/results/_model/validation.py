@@ -11,8 +11,8 @@ from numpy.typing import NDArray
 from scipy.special import xlogy
 
 from dmtl._inputs.advice import store
-from dmtl.algorithms._auto.alone import complete_baselines
-from dmtl.algorithms._auto.mixed.gossip import Gossip
+from dmtl.algorithms._alone import complete_baselines
+from dmtl.algorithms._mixed_model.gossip import Gossip
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.node import Node, NodeState

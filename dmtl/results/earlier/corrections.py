@@ -100,7 +100,7 @@ def describe_stopped_personalising(plan: Plan) -> str:
     config = plan.config
     if not config.personalise or true_format(config) >= FIRST_FORMAT_WITH_BOUNDED_SLOPES:
         return ""
-    from dmtl.algorithms._auto.alone import AUTO_PARAMETERS  # Other runs need not load it.
+    from dmtl.algorithms._alone import AUTO_PARAMETERS  # Other runs need not load it.
 
     has_two_classes = config.task is not None and config.task["name"] == "logistic"
     if not (has_two_classes or tasks_of(plan).get(plan.held[0]).dim > AUTO_PARAMETERS):

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from dmtl._inputs.text import visible
 from dmtl.algorithms.regularised._screened.method import Screenable
-from dmtl.experiment._rank_order import has_former_order
+from dmtl.experiment._planner.rank_order import has_former_order
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.registry import BUILTIN, find
 from dmtl.experiment.termination import describe_change, find_trend, measure_change

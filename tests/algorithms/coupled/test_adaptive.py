@@ -7,7 +7,7 @@ from scipy.optimize import minimize
 from scipy.special import logsumexp, softmax
 
 import dmtl
-from dmtl.algorithms._auto.alone import fit_alone, learn_alone
+from dmtl.algorithms._alone import fit_alone, learn_alone
 from dmtl.algorithms.coupled import _posteriors
 from dmtl.algorithms.coupled._posteriors import make_posterior
 from dmtl.algorithms.coupled.in_a_loop import Coupling, form_of

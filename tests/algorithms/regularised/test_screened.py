@@ -11,7 +11,7 @@ from scipy.linalg import helmert
 
 import dmtl
 from dmtl.algorithms import DMTRL, RobustMTL, TraceNorm
-from dmtl.algorithms._auto.alone import learn_alone
+from dmtl.algorithms._alone import learn_alone
 from dmtl.algorithms._relay.limit import STAKE
 from dmtl.algorithms.consensus.graph_info import graph_info
 from dmtl.algorithms.regularised._screened import evidence, learning, rounds

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from dmtl.algorithms._auto.alone import fit_once
+from dmtl.algorithms._alone import fit_once
 from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
 from dmtl.data import Dataset
 from dmtl.tasks import LeastSquares

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms._auto.alone import fit_once, learn_alone
+from dmtl.algorithms._alone import fit_once, learn_alone
 from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
 from dmtl.data import Dataset

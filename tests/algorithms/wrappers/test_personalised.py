@@ -10,7 +10,7 @@ import pytest
 from scipy.special import logsumexp, softmax
 
 import dmtl
-from dmtl.algorithms._auto.alone import fit_once, learn_alone
+from dmtl.algorithms._alone import fit_once, learn_alone
 from dmtl.algorithms.wrappers._personalised.curvature import decompose
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.algorithms.wrappers._personalised.last_step import personalise

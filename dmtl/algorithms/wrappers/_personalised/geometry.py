@@ -9,7 +9,7 @@ from __future__ import annotations
 import numpy as np
 
 from dmtl._mixed.alone import find_own_scales
-from dmtl.algorithms._auto.alone import AUTO_PARAMETERS
+from dmtl.algorithms._alone import AUTO_PARAMETERS
 from dmtl.algorithms.wrappers._personalised.curvature import Curvature, RotatedRows, centre_moments, decompose
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Block, Mat, Vec

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from dmtl.algorithms._auto.alone import LocalFit
+from dmtl.algorithms._alone import LocalFit
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.algorithms.wrappers._personalised.own_rows import examine_own_rows
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Posterior, Quadratic

@@ -7,7 +7,7 @@ neighbours' first models to all of them, the rank takes the result of ``nearest_
 
 from __future__ import annotations
 
-from dmtl.algorithms._auto.alone import LocalFit
+from dmtl.algorithms._alone import LocalFit
 from dmtl.algorithms._relay.limit import limit_move
 from dmtl.algorithms.wrappers._personalised.nearest_step import personalise_by_groups
 from dmtl.algorithms.wrappers._personalised.own_rows import examine_own_rows

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms._auto.alone import LocalFit, LocalFits, fit_once
+from dmtl.algorithms._alone import LocalFit, LocalFits, fit_once
 from dmtl.algorithms.wrappers._personalised.last_step import personalise
 from dmtl.algorithms.wrappers._personalised.limiting_step import limit_model
 from dmtl.algorithms.wrappers._personalised.nearest_step import GroupStep, personalise_by_groups

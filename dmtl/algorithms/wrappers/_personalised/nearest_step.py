@@ -30,7 +30,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl._mixed.evidence import normalise
-from dmtl.algorithms._auto.alone import LocalFit
+from dmtl.algorithms._alone import LocalFit
 from dmtl.algorithms._relay.limit import limit_move
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows, compute_median, examine_own_rows
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Posterior

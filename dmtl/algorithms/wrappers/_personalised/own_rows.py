@@ -8,7 +8,7 @@ from typing import cast
 import numpy as np
 
 from dmtl._mixed.evidence import normalise
-from dmtl.algorithms._auto.alone import LocalFit
+from dmtl.algorithms._alone import LocalFit
 from dmtl.algorithms._relay.limit import limit_move
 from dmtl.algorithms.wrappers._personalised.geometry import Geometry
 from dmtl.algorithms.wrappers._personalised.posterior import RATIOS, Posterior, Quadratic

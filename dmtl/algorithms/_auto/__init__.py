@@ -1,1 +1,0 @@
-"""The methods among which ``auto`` chooses: for mixed models, for wide tasks and for neural networks."""

@@ -1,0 +1,55 @@
+"""How far a rank moves from its best local model towards the posterior under the common prior.
+
+Theory of operation
+-------------------
+The evidence alone is a poor judge in two cases. For many classes it rests on a Kronecker factorisation of the Hessian,
+which favours priors that are too narrow. And false votes can make the prior rigid and the noise large, so that a bad
+fit looks like chance. Either way the posterior fits the rank's rows much worse than its few degrees of freedom explain,
+which the exact loss reveals. So the two models are averaged by a criterion of the type of Mallows's C_p.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from dmtl._mixed.screen import TINY
+from dmtl.algorithms._alone import LocalFit, fit_alone
+from dmtl.algorithms._empirical_bayes.numbers import ROUNDING, maximum
+from dmtl.algorithms._empirical_bayes.spectrum import Spectrum
+from dmtl.core._batched.values import number
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.types import Vec
+
+__all__ = ["choose_share", "count_dof", "fit_baseline"]
+
+PREFERENCE = 2.0
+"""The log prior odds of the posterior against the local model. Without them the noise of a few rows would decide."""
+KRONECKER_SHARE = 0.5
+"""The factorised Hessian lets every row inform on all classes, and so counts too many degrees of freedom."""
+
+
+def fit_baseline(task: Likelihood, ridge_model: Vec) -> tuple[Vec, float]:
+    """Return the model of ``local:best=true``, and by how much its log evidence exceeds that of a ridge.
+
+    A likelihood of the user's own has only its ridge.
+    """
+    fit = LocalFit(ridge_model) if task._observations(keeps_sparse=True) is None else fit_alone([task])[0]
+    return np.asarray(fit.model, np.float64), max(float(fit.log_gain), 0.0)
+
+
+def count_dof(spectrum: Spectrum) -> float:
+    """Return the degrees of freedom of the posterior under the prior of a spectrum."""
+    return number(spectrum.information.sum()) * (KRONECKER_SHARE if len(spectrum.scores) > 1 else 1.0)
+
+
+def choose_share(task: Likelihood, local_model: Vec, posterior_model: Vec, noise_var: float, saved_dof: float) -> float:
+    """Return the share s in [0, 1] of the posterior that minimises misfit / noise - s (saved_dof + PREFERENCE).
+
+    The misfit is interpolated by a parabola, which is exact for least squares.
+    """
+    start = task.misfit(local_model)
+    middle = task.misfit((local_model + posterior_model) / 2)
+    end = task.misfit(posterior_model)
+    curvature = maximum(4 * (start - 2 * middle + end), ROUNDING * noise_var + TINY)
+    reward = noise_var * (saved_dof + PREFERENCE)
+    return number(np.clip(0.5 + (reward + start - end) / curvature, 0.0, 1.0))

@@ -1,0 +1,451 @@
+"""Tasks that learn their common prior from each other, although some ranks are Byzantine."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, ClassVar, NamedTuple, cast
+
+import numpy as np
+
+from dmtl.algorithms._alone import MOST_FEATURES
+from dmtl.algorithms._empirical_bayes.common_part import (
+    Frame,
+    add_information,
+    compute_squared_distances,
+    compute_trust,
+    dual_step,
+    primal_step,
+)
+from dmtl.algorithms._empirical_bayes.hedging import choose_share, count_dof, fit_baseline
+from dmtl.algorithms._empirical_bayes.numbers import exp, log
+from dmtl.algorithms._empirical_bayes.posterior import (
+    Posterior,
+    average_posteriors,
+    backtrack,
+    compute_local_log_evidence,
+)
+from dmtl.algorithms._empirical_bayes.spectrum import Spectrum, find_reflector
+from dmtl.algorithms._empirical_bayes.votes import (
+    ABSTAIN,
+    WIDTHS,
+    Hyperparameters,
+    aggregate_votes,
+    clip_hyperparameters,
+    validate_votes,
+)
+from dmtl.algorithms._relay._claim import CHECKED_PRIOR
+from dmtl.core._batched.values import each, number
+from dmtl.core._claim import Claim
+from dmtl.core._inference import Caution
+from dmtl.core.errors import CompatibilityError, ConfigError
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.random import NETWORK, Purpose, stream
+from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
+
+__all__ = ["MOST_FEATURES", "EmpiricalBayes", "State", "compute_log_bayes_factor", "count_features"]
+
+ROUNDS = 60
+STAGE = 5
+"""rounds between two updates of a rank's model and votes"""
+ALONE = 0.05
+"""prior probability that a task has nothing in common with the others"""
+START = 0.3
+"""initial length of a direction, in lengths of a task's weights: short directions converge sooner"""
+LOUDEST = 10.0
+"""largest factor between the typical noise variance and a rank's own: more would drown its rows, less interpolate"""
+LARGEST_MEAN_SCALE = 1.2
+"""Honest ranks rarely agree on a larger factor of the mean, which would magnify what attackers have done to it."""
+_CACHED_NUMBERS = 2**16
+"""Larger arrays of all edges, and their intermediate results, do not fit into the processor's cache."""
+_ROUNDING = 1e-28
+"""share of the squared targets that rounding leaves of equal ones"""
+
+
+class State(NamedTuple):
+    """The rank's model, its copy of the common part, and the expansion of its own likelihood."""
+
+    x: Vec
+    """(d,) the model"""
+    round: int
+    """rounds since the first message of a neighbour"""
+    common: Block
+    """(F, 1 + r, d) mean and directions of each fold"""
+    ahead: Block
+    """the same, extrapolated by the last step, in the precision of messages: this is what the rank sends"""
+    duals: Block
+    """(k, F, 1 + r, d) the dual variable of each edge, in the coordinates of the frame"""
+    trust: Vec
+    """(k,) the trust in the last message of each neighbour"""
+    vote: Vec
+    """(8,) the hyperparameters that this rank proposes"""
+    relation: Vec
+    """(8,) the hyperparameters that it has last agreed on with its neighbours"""
+    spectrum: Spectrum
+    frame: Frame
+    alone: Vec
+    """(d,) the local baseline"""
+    own: Vec
+    """(8,) its first vote, from its own rows alone"""
+    cooperation: float
+    """posterior probability that the task is like the others"""
+    alone_log_gain: float = 0.0
+    """by how much the log evidence of the local baseline exceeds that of a ridge"""
+    alone_dof: float = 0.0
+    """the degrees of freedom of the local baseline"""
+
+
+@dataclass(frozen=True, slots=True)
+class EmpiricalBayes(Algorithm[State]):
+    r"""Empirical Bayes: each rank its own model, under a prior that all learn together; needs no settings.
+
+    Model: x_k = kappa m + U'z_k + v_k, with z_k ~ N(0, beta I) and v_k ~ N(0, a I), both times the task's noise; the
+    intercept has a variance of its own. The common mean m and the r common directions U are those of the largest
+    marginal likelihood. They are found by a primal-dual method in which each edge has a dual y_kl:
+    y_kl+ = P(0.9 y_kl + 3 (w_k - w_l)), w = (m, U) as it is sent, P the projection on a ball whose radius is the length
+    of a typical task's gradient, times 1.2 and the trust in that neighbour; then a proximal step on the rank's
+    likelihood, with the force mean_l y_kl. A screen of its own lowers the trust in remote messages, and one that is
+    given multiplies it.
+    The common part has F copies, and rank k adds its rows to all but copy k mod F. So it can judge that copy by its
+    rows as if they were held out. Every five rounds it averages the posterior means of 45 priors around the agreed one,
+    by their evidence. Its model starts as that of local:best=true, and moves towards this average as far as both the
+    evidence and the exact loss of its rows allow. The posterior means of log a, log beta and kappa are its votes, which
+    ranks gossip by a clipped mean around the median, in the first 60 rounds.
+
+    For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,000 features; their l2
+    and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,
+    whatever ranks send. It does not estimate the effect of a column that is constant within each task; 'mixed-model'
+    does. With fewer rows than features, a rank's time and memory grow in proportion to the features.
+
+    Byzantine ranks: one of k neighbours has at most 1 / k of the force above, and in each of the twelve stages a
+    false vote moves the mean of the votes by at most 0.3 / (k + 1) beyond the honest ones of that stage.
+    That holds while at most half of the votes are false: their median then lies between honest ones, and all are
+    clipped around it. The shifts of the stages can add up. A false majority moves a result by at most 3.3 from the
+    rank's own vote, or by 60 where its targets are all equal and it abstains on the noise.
+
+    With sealed=true, the choice of 'auto', a rank needs no honest majority, and tasks may be wide or sparse: up to
+    500,000 parameters, and 4,000 rows or features, whichever are fewer. Each rank seals a record before round 0: a
+    ridge model and its z-scores. Ranks relay records, keep those of 40 others, and renew their own twice.
+    Groups of records propose common means, directions and features. A rank averages these priors, a ridge and a few
+    features of its own by the evidence of its rows. What was not sealed, such as the result of the primal-dual method,
+    which then runs only up to 128 features, can cost it a part of the gain of the sealed records.
+
+    In a user's own loop, ``dmtl.join`` runs 'bounded-pull' under this name, and says so.
+
+    Message: all copies and eight votes, f = F (1 + r) + 1 from d = 8 on; 36 by default. With sealed=true also three
+    records of at most 2 d + 66 numbers.
+    Ours. The model is that of Yu, Tresp and Schwaighofer, "Learning Gaussian processes from multiple tasks", ICML 2005,
+    with a covariance of low rank; the bounded duals are those of 'network-lasso'.
+    """
+
+    directions: int = 4
+    """r, most common directions; 0: a common mean only"""
+    folds: int = 7
+    """F, copies of the common part, at least 2; a prime, so that few lattices put neighbours into one fold"""
+    sealed: bool = False
+    """whether ranks also relay sealed records, which their own rows judge"""
+    trust_majority: bool = field(default=True, kw_only=True)
+    """with sealed=true, whether the other ranks decide the weights of columns that are constant in a rank's rows"""
+    hedged: bool = field(default=True, kw_only=True)
+    """false is the method of formats 1 to 9, which trusts votes and evidence more; no effect with sealed=true"""
+
+    needs: ClassVar[Needs] = Needs.EDGEWISE | Needs.UNDIRECTED | Needs.LIKELIHOOD
+    planned_rounds: ClassVar[int] = ROUNDS
+    least_rounds: ClassVar[int] = ROUNDS
+    self_contained: ClassVar[bool] = True
+    _keeps_model: ClassVar[bool] = True
+    _personalises: ClassVar[bool] = True
+
+    def __post_init__(self) -> None:
+        if not (0 <= self.directions <= 100 and 2 <= self.folds <= 100):
+            raise ConfigError(
+                f"'empirical-bayes' has directions={self.directions} and folds={self.folds}. "
+                f"Give 0 to 100 directions and 2 to 100 folds."
+            )
+
+    def message_shape(self, task: Task) -> tuple[int, int]:
+        """Return the shape of means, directions and votes."""
+        return self.folds * self._count_fold_vectors(task) + self.message_votes(task), task.dim
+
+    def _message_folds(self) -> int:
+        return self.folds
+
+    def message_votes(self, task: Task) -> int:
+        """Return the number of vectors that eight votes need."""
+        return -(-len(WIDTHS) // task.dim)
+
+    def _count_fold_vectors(self, task: Task) -> int:
+        return 1 + min(self.directions, task.dim - task.intercepts)
+
+    def _declare_bound(self) -> Claim:
+        return CHECKED_PRIOR
+
+    def init(self, x0: Vec, task: Task, view: View) -> State:
+        """Start at the local baseline, with a common part that has the rank's own intercepts and nothing else."""
+        task = cast(Likelihood, task)
+        if self.sealed:
+            raise CompatibilityError("'empirical-bayes' with sealed=true needs the seals of a plan. Use dmtl.plan.")
+        features = count_features(task)
+        if features > MOST_FEATURES:
+            raise CompatibilityError(
+                f"'empirical-bayes' takes up to {MOST_FEATURES:,} features, and rank {view.rank} has {features:,}. "
+                f"Give it fewer, or use 'auto' without compression."
+            )
+        local_model, weight_var = task.alone()
+        slopes = task.dim - task.intercepts
+        neighbours = len(view.sources)
+        common = np.zeros((self.folds, self._count_fold_vectors(task), task.dim))
+        common[:, 0, slopes:] = local_model[slopes:]
+        hyper = Hyperparameters(
+            log_weight_var=log(weight_var),
+            log_intercept_var=_compute_log_row_var(task),
+            log_direction_var=0.0,
+            mean_scale=1.0,
+            log_noise_var=0.0,
+            log_precision=0.0,
+            log_dof=0.0,
+            log_local_var=log(weight_var),
+        )
+        spectrum = Spectrum.expand(task, local_model, hyper, each(find_reflector, task))
+        hyper = add_information(hyper, spectrum, hyper.log_weight_var)
+        vote = np.array(hyper._replace(log_noise_var=_estimate_log_noise_var(task, local_model, weight_var)))
+        baseline, log_gain = each(fit_baseline, task, local_model) if self.hedged else (local_model, 0.0)
+        has_other_hessian = self.hedged and not task.has_noise
+        baseline_spectrum = (
+            Spectrum.expand(task, baseline, hyper, spectrum.reflector) if has_other_hessian else spectrum
+        )
+        return State(
+            x=baseline.astype(x0.dtype),
+            round=0,
+            common=common,
+            ahead=common.astype(x0.dtype),
+            duals=np.zeros((neighbours, *common.shape)),
+            trust=np.ones(neighbours),
+            vote=vote,
+            relation=vote,
+            spectrum=spectrum,
+            frame=Frame.build(spectrum, hyper, neighbours),
+            alone=baseline,
+            own=vote,
+            cooperation=0.0,
+            alone_log_gain=log_gain,
+            alone_dof=count_dof(baseline_spectrum),
+        )
+
+    def send(self, state: State, view: View) -> tuple[Vec, ...]:
+        """Send mean and directions of each fold, and the votes."""
+        d = len(state.x)
+        votes = np.zeros(-(-len(WIDTHS) // d) * d, state.x.dtype, like=state.x)
+        votes[: len(WIDTHS)] = state.vote
+        return (*state.ahead.reshape(-1, d), *votes.reshape(-1, d))
+
+    def acceptance(self, state: State, messages: Block) -> Vec:
+        """Return the trust (k,) that this rank would have in each of ``messages`` (k, f, d) among honest ones."""
+        differences, votes = _unpack(state, messages)
+        squares = compute_squared_distances(_map_edges(differences, lambda edges: _to_frame(state, differences[edges])))
+        return compute_trust(squares, 0.0, state.frame) * validate_votes(votes)
+
+    def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
+        """Take a primal-dual step on the common part; a stage begins with the votes and ends with the model."""
+        if not view.sources:
+            return state
+        task = cast(Likelihood, task)
+        differences, votes = _unpack(state, inbox.messages)
+        is_bounded = inbox.valid
+        valid = is_bounded & validate_votes(votes)
+        mix.reject(is_bounded & ~valid)
+        screen_trust = (mix.trust() * valid).astype(np.float64)
+        if not state.round:
+            accepted = screen_trust > 0
+            if accepted.any():
+                state = each(_initialise, state, differences[accepted], votes[accepted], task, view)
+            return state._replace(trust=screen_trust)
+        round_in_stage = state.round % STAGE
+        # Voting ends, because the bounded biases of ever more stages would add up without a bound.
+        if not round_in_stage and state.round < ROUNDS:
+            agreed = Hyperparameters(*aggregate_votes(state.vote, votes[screen_trust * state.trust >= 0.5]))
+            if self.hedged:
+                agreed = agreed._replace(mean_scale=each(min, agreed.mean_scale, LARGEST_MEAN_SCALE))
+            state = _adopt_hyperparameters(state, agreed, task)
+        differences[~valid] = 0
+        fold = view.rank % self.folds
+        state = _update_common_part(state, differences, screen_trust, inbox.age >= 0, task, fold, self.hedged)
+        return _update_posterior(state, task, fold, self.hedged) if round_in_stage == STAGE - 1 else state
+
+    def metrics(self, state: State, view: View) -> Mapping[str, Any]:
+        """Return the trust in each neighbour, and the probability that the task is like the others."""
+        return {"trust": state.trust, "cooperation": state.cooperation}
+
+    def _get_caution(self, state: State) -> Caution:
+        return Caution.UNSEALED
+
+
+def count_features(task: Task) -> int:
+    """Return the number of features of a linear task."""
+    return task.dim // max(task.intercepts, 1) - bool(task.intercepts)
+
+
+def _unpack(state: State, messages: Block) -> tuple[Block, Mat]:
+    """Return the own common part minus those of ``messages`` (k, f, d), and their votes (k, 8)."""
+    flat = messages.reshape(len(messages), -1)
+    size = state.ahead.size
+    differences = np.subtract(state.ahead.ravel(), flat[:, :size], dtype=np.float64)
+    return differences.reshape(-1, *state.ahead.shape), flat[:, size : size + len(WIDTHS)].astype(np.float64)
+
+
+def _to_frame(state: State, models: Block) -> Block:
+    """Return ``models`` (..., d) in the coordinates of the rank's frame."""
+    coordinates: Block = state.spectrum.to_eigenbasis(models)
+    coordinates *= state.frame.stretch
+    return coordinates
+
+
+def _map_edges(out: Block, compute: Callable[[slice], Block]) -> Block:
+    """Return the result (k, ...) of ``compute`` for all edges; a large one is written into ``out`` edge by edge."""
+    if out.size <= _CACHED_NUMBERS:
+        return compute(slice(None))
+    for edge in range(len(out)):
+        out[edge : edge + 1] = compute(slice(edge, edge + 1))
+    return out
+
+
+def _compute_log_row_var(task: Likelihood) -> float:
+    """Return the log noise variance of a typical row, in that of a row of weight 1."""
+    return log(1 / task._mean_weight()) if task.has_noise else 0.0
+
+
+def _estimate_log_noise_var(task: Likelihood, local_model: Vec, weight_var: float) -> float:
+    """Return the log noise variance by a rank's own rows; the rank abstains if all its targets are equal."""
+    if not task.has_noise:
+        return 0.0
+    weights = local_model[: task.dim - task.intercepts]
+    squares = 2 * task.misfit(local_model) + number(weights @ weights) / weight_var
+    if squares <= _ROUNDING * task.misfit(np.zeros(task.dim)):
+        return ABSTAIN
+    return log(squares / max(task.training_rows - task.intercepts, 1))
+
+
+def _initialise(state: State, differences: Block, votes: Mat, task: Likelihood, view: View) -> State:
+    """Begin the first stage: intercepts vary as those of the neighbours do, and all ranks draw the same directions."""
+    hyper = Hyperparameters(*aggregate_votes(state.vote, votes))
+    slopes = task.dim - task.intercepts
+    intercept_var = _lower_median(np.square(differences[:, 0, 0, slopes:]).sum(axis=1)) / max(task.intercepts, 1)
+    if hyper.log_noise_var == ABSTAIN:  # No rank nearby has two different targets.
+        hyper = hyper._replace(log_noise_var=log(intercept_var or 1.0))
+    log_ratio = log(intercept_var or 1e-300) - hyper.log_noise_var
+    hyper = hyper._replace(log_intercept_var=number(np.logaddexp(_compute_log_row_var(task), log_ratio)))
+    state = _adopt_hyperparameters(state, hyper, task)
+
+    hyper = Hyperparameters(*state.relation)
+    common = state.common.copy()
+    draws = stream(view.seed, Purpose.START, NETWORK).standard_normal((slopes, common.shape[1] - 1))
+    weights_length = np.sqrt(slopes * exp(hyper.log_weight_var + hyper.log_noise_var))
+    common[:, 1:, :slopes] = np.linalg.qr(draws).Q.T * START * weights_length
+    return state._replace(round=1, vote=state.relation, common=common, ahead=common.astype(state.x.dtype))
+
+
+def _lower_median(values: Vec) -> float:
+    """Return the lower median, so that of two neighbours the nearer one counts."""
+    return number(np.sort(values)[(len(values) - 1) // 2]) if len(values) else 0.0
+
+
+def _upper_median(values: Vec) -> float:
+    """Return the upper median, so that of two neighbours the nearer one cannot have the other one distrusted."""
+    return number(np.sort(values)[len(values) // 2]) if len(values) else 0.0
+
+
+def _adopt_hyperparameters(state: State, hyper: Hyperparameters, task: Likelihood) -> State:
+    """Begin a stage: expand the likelihood at the present model, and convert the duals to the new frame."""
+    hyper = each(clip_hyperparameters, hyper, Hyperparameters(*state.own), task.dim, task.has_noise)
+    spectrum = Spectrum.expand(task, state.x.astype(np.float64), hyper, state.spectrum.reflector)
+    frame = Frame.build(spectrum, hyper, len(state.duals))
+    coordinates = state.duals * (1 / state.frame.stretch)
+    duals = _map_edges(coordinates, lambda edges: spectrum.convert_from(state.spectrum, coordinates[edges]))
+    duals *= frame.stretch
+    return state._replace(relation=np.array(hyper, like=state.x), spectrum=spectrum, frame=frame, duals=duals)
+
+
+def _update_common_part(
+    state: State, differences: Block, screen_trust: Vec, arrived: Mask, task: Likelihood, fold: int, is_hedged: bool
+) -> State:
+    """Take one primal-dual step, which may overwrite the ``differences``."""
+    frame = state.frame
+    slopes = task.dim - task.intercepts
+    # The means without their intercepts are appended, so that one product converts everything.
+    extended = np.concatenate((state.common, state.common[:, :1]), axis=1)
+    extended[:, -1, slopes:] = 0
+    extended = _to_frame(state, extended)
+    common_in_frame = extended[:, :-1]
+    in_frame = _map_edges(differences, lambda edges: _to_frame(state, differences[edges]))
+    squares = compute_squared_distances(in_frame)
+    median = _upper_median if is_hedged else _lower_median
+    trust = compute_trust(squares, median(squares[screen_trust > 0]), frame) * screen_trust
+    # The dual of a missing message fades: a single lost one must not erase it.
+    dual_trust = np.where(arrived, trust, 1.0)
+    duals = _map_edges(
+        in_frame,
+        lambda edges: dual_step(state.duals[edges], in_frame[edges], dual_trust[edges], common_in_frame, frame),
+    )
+    step_in_frame = primal_step(common_in_frame, extended[:, -1], duals, fold, frame)
+    step_in_frame *= 1 / frame.stretch
+    step = state.spectrum.from_eigenbasis(step_in_frame)
+    step[:, 1:, slopes:] = 0
+    common = state.common + step
+    extrapolated = np.add(common, step, out=step).astype(state.x.dtype, copy=False)
+    return state._replace(round=state.round + 1, common=common, ahead=extrapolated, duals=duals, trust=trust)
+
+
+def _clip_noise_var(log_typical: float, log_own: float) -> float:
+    """Return the typical noise variance, clipped to within a factor of the rank's own."""
+    if log_own == ABSTAIN:
+        return exp(log_typical)
+    return exp(min(max(log_typical, log_own - log(LOUDEST)), log_own + log(LOUDEST)))
+
+
+def compute_log_bayes_factor(state: State, task: Likelihood, fold: int) -> tuple[Posterior, float]:
+    """Return the posterior under the prior of a ``fold``, and its log evidence over that of learning alone."""
+    spectrum = state.spectrum
+    hyper = Hyperparameters(*state.relation)
+    local = Hyperparameters(*state.own)
+    noise_var = each(_clip_noise_var, hyper.log_noise_var, local.log_noise_var)
+    posterior = average_posteriors(spectrum, state.common[fold], hyper, task, noise_var)
+    local_factor = exp(local.log_local_var - hyper.log_weight_var)
+    local_log_evidence = compute_local_log_evidence(spectrum, state.alone, local_factor, task, noise_var)
+    return posterior, posterior.log_evidence - local_log_evidence
+
+
+def _hedge(state: State, posterior_model: Vec, cooperation: float, task: Likelihood) -> Vec:
+    """Move from the local baseline towards the posterior, as far as both the evidence and the exact loss allow."""
+    hyper = Hyperparameters(*state.relation)
+    local = Hyperparameters(*state.own)
+    if task.has_noise:  # The vote counts for a single row, so that a false one cannot excuse a bad fit.
+        typical_noise_var = each(_clip_noise_var, hyper.log_noise_var, local.log_noise_var)
+        noise_var = ((task.training_rows - 1) * exp(local.log_noise_var) + typical_noise_var) / task.training_rows
+    else:
+        noise_var = 1.0
+        posterior_model = each(backtrack, state.spectrum, posterior_model, task)
+    saved_dof = state.alone_dof - count_dof(state.spectrum)
+    share = each(min, cooperation, choose_share(task, state.alone, posterior_model, noise_var, saved_dof))
+    model: Vec = state.alone + share * (posterior_model - state.alone)
+    return model
+
+
+def _update_posterior(state: State, task: Likelihood, fold: int, is_hedged: bool) -> State:
+    """Update model and vote, with the fold that has never seen this rank's rows."""
+    spectrum = state.spectrum
+    hyper = Hyperparameters(*state.relation)
+    local = Hyperparameters(*state.own)
+    posterior, log_bayes_factor = compute_log_bayes_factor(state, task, fold)
+    log_odds_alone = state.alone_log_gain - log_bayes_factor + log(ALONE / (1 - ALONE))
+    cooperation = number(np.exp(-np.logaddexp(0.0, log_odds_alone)))
+    if is_hedged:
+        model = _hedge(state, posterior.model, cooperation, task)
+    else:
+        model = state.alone + cooperation * (posterior.model - state.alone)
+        if not task.has_noise:  # The expansion is exact for least squares only.
+            model = each(backtrack, spectrum, model, task)
+
+    vote = posterior.vote._replace(log_noise_var=log(posterior.noise_var), log_local_var=local.log_local_var)
+    vote = add_information(vote, spectrum, hyper.log_weight_var)
+    vote = each(clip_hyperparameters, vote, local, task.dim, task.has_noise)
+    return state._replace(x=model.astype(state.x.dtype), vote=np.array(vote, like=model), cooperation=cooperation)

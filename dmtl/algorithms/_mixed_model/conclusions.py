@@ -1,0 +1,192 @@
+"""What a rank concludes from the records that it holds: which of them count, the fit, and the report on all tasks."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cached_property
+
+import numpy as np
+
+from dmtl._mixed.effect_table import tabulate_effects
+from dmtl._mixed.findings import Findings
+from dmtl._mixed.fit import Fit, Prior
+from dmtl._mixed.own_model import OwnModel
+from dmtl._mixed.own_task import ENOUGH_ARRIVED, to_classes
+from dmtl._mixed.summary import Design
+from dmtl.algorithms._mixed_model.records import Record
+from dmtl.core._inference import Caution, Flag, Inference
+from dmtl.core.arrays import Mat
+
+__all__ = ["Conclusions"]
+
+
+class Conclusions:
+    """A pure function of a set of records, which ranks in one process share."""
+
+    def __init__(
+        self,
+        records: Sequence[Record],
+        wanted: Sequence[int],
+        design: Design,
+        withholding: frozenset[int] = frozenset(),
+    ) -> None:
+        """``wanted`` are the ranks whose records are kept, ascending; those in ``withholding`` send none."""
+        self._records = records
+        self._wanted = wanted
+        self._withholding = withholding
+        self._design = design
+        self._chosen, self._refused = _choose_records(records)
+        withheld = withholding.intersection(wanted)
+        self._refused |= dict.fromkeys(withheld, Flag.WITHHELD)
+        self._expected = max(len(wanted) - len(withheld), 1)
+        self._index = {rank: index for index, rank in enumerate(self._chosen)}
+        summaries = [record.pseudo_rows for record in self._chosen.values() if record.pseudo_rows]
+        self.fit: Fit | None = None
+        """None if no summary is valid, or if a majority of liars has made the arithmetic break down."""
+        with suppress(np.linalg.LinAlgError):
+            self.fit = Fit(summaries, design) if summaries else None
+
+    @property
+    def arrived_share(self) -> float:
+        """The share of the announced summaries that have arrived and are valid."""
+        return len(self._chosen) / self._expected
+
+    def prior_for(self, rank: int) -> Prior:
+        """Return what the others say about the model of a rank."""
+        assert self.fit
+        return self.fit.prior_for(self._index.get(rank))
+
+    @property
+    def trustworthy(self) -> Conclusions:
+        """These conclusions, or without a majority to count on those of the sealed summaries alone.
+
+        A later summary may echo a rank's own and so fool the evidence of its rows. Only the screen prevents that.
+        """
+        is_screened = self.fit and self.fit.has_majority and self.arrived_share >= ENOUGH_ARRIVED
+        if is_screened or not self._design.robust or self._design.is_exact:
+            return self
+        return self._sealed if self._sealed.fit else self
+
+    @property
+    def _caution(self) -> Caution:
+        fit = self.fit
+        assert fit
+        reasons = {
+            Caution.UNSTATED: fit.design.is_classical,
+            Caution.ASKED: not fit.design.trust_majority,
+            Caution.CUT: self.arrived_share < ENOUGH_ARRIVED,
+            Caution.NONE: fit.has_majority,
+            Caution.CAMPS: fit.camps,
+        }
+        return next((reason for reason, applies in reasons.items() if applies), Caution.REJECTED)
+
+    @cached_property
+    def _sealed(self) -> Conclusions:
+        records = [record for record in self._records if record.pass_number == 0 and record.origin in self._chosen]
+        return Conclusions(records, self._wanted, self._design, self._withholding)
+
+    def weight_of(self, rank: int) -> float:
+        """Return how much of a rank's summary the screen lets into the fit."""
+        return float(self._weights[self._index[rank]]) if rank in self._index else 0.0
+
+    def report(self, rank: int, own: OwnModel) -> Inference:
+        """Return all that a rank with this posterior of its own can tell a user."""
+        assert self.fit
+        shared = self._shared_report
+        estimate = self.fit.estimate
+        dof = estimate.noise_dof
+        if rank in self._index and not self._design.is_classical:
+            dof += float(self._residual_dof[self._index[rank]])
+        noise = own.noise * (1 + self.fit.dispersion)
+        return shared._replace(own_covariance=self._convert(own.covariance), own_noise=noise, own_freedom=dof)
+
+    @cached_property
+    def _weights(self) -> Mat:
+        assert self.fit
+        return self.fit.spread_over_all(self.fit.estimate.weights, 0.0)
+
+    @cached_property
+    def _residual_dof(self) -> Mat:
+        assert self.fit
+        return self.fit.spread_over_all(self.fit.estimate.residual_dof, 0.0)
+
+    def _convert(self, covariance: Mat) -> Mat:
+        if self._design.family != "categorical":
+            return covariance
+        expansion = to_classes(self._design)
+        converted: Mat = expansion @ covariance @ expansion.T
+        return converted
+
+    @cached_property
+    def _shared_report(self) -> Inference:
+        assert self.fit
+        fit = self.fit
+        findings = Findings(fit)
+        design = self._design
+        expansion = to_classes(design)
+        ranks = np.array(self._wanted)
+        present = np.searchsorted(ranks, list(self._chosen))
+        mean = expansion @ (fit.origin + fit.to_model @ fit.estimate.mean.value)
+        between = self._convert(fit.convert(fit.estimate.covariance()))
+        task_models = np.tile(mean, (len(ranks), 1))
+        task_errors = np.tile(np.sqrt(np.maximum(np.diagonal(between), 0.0)), (len(ranks), 1))
+        task_models[present], task_errors[present] = findings.estimate_tasks(expansion)
+        flags = np.array([self._refused.get(rank, Flag.MISSING) for rank in self._wanted], np.int64)
+        flagged_columns = np.full((len(ranks), 2), -1)
+        flags[present], flagged_columns[present] = findings.flags
+        rows = np.zeros(len(ranks), np.int64)
+        rows[present] = fit.tasks.rows
+        weights = np.zeros(len(ranks), np.float32)
+        weights[present[findings.included]] = findings.regression.weights
+        camps = np.zeros(len(ranks), np.int64)
+        for number, camp in enumerate(fit.camps, 1):
+            camps[present[camp]] = number
+        dof = findings.effects.dof
+        if design.family == "categorical":
+            dof = dof.reshape(design.features, -1).min(axis=1).repeat(design.scores + 1)
+        largest = np.finfo(np.float32).max
+        return Inference(
+            effects=expansion @ findings.effects.values,
+            effects_covariance=self._convert(findings.effects.covariance),
+            effects_freedom=dof,
+            mean=mean,
+            mean_covariance=self._convert(fit.convert(fit.estimate.mean.covariance)),
+            between=between,
+            noise=float(fit.estimate.noise),
+            noise_freedom=float(fit.estimate.noise_dof),
+            own_covariance=between,
+            own_noise=float(fit.estimate.noise),
+            own_freedom=float(fit.estimate.noise_dof),
+            ranks=ranks,
+            rows=rows,
+            task_models=task_models.clip(-largest, largest).astype(np.float32),
+            task_errors=task_errors.clip(0, largest).astype(np.float32),
+            task_weights=weights,
+            flags=flags,
+            flagged_columns=flagged_columns,
+            effect_table=tabulate_effects(findings, int(np.count_nonzero(flags == Flag.MISSING))),
+            converged=float(fit.estimate.converged),
+            dispersion=fit.dispersion,
+            is_sandwich=float(not design.is_classical),
+            camps=camps if fit.camps else None,
+            caution=float(self._caution),
+        )
+
+
+def _choose_records(records: Sequence[Record]) -> tuple[dict[int, Record], dict[int, Flag]]:
+    """Return the record that counts for each task, by ascending rank, and why those of other tasks do not."""
+    by_origin: dict[int, list[Record]] = defaultdict(list)
+    for record in sorted(records, key=lambda record: (record.origin, record.pass_number)):
+        by_origin[record.origin].append(record)
+    chosen: dict[int, Record] = {}
+    refused: dict[int, Flag] = {}
+    for origin, versions in by_origin.items():
+        if len({record.pass_number for record in versions}) < len(versions):
+            refused[origin] = Flag.EQUIVOCATING
+        elif not (versions[0].pseudo_rows and versions[-1].pseudo_rows):
+            refused[origin] = Flag.IMPOSSIBLE
+        elif versions[0].pass_number == 0:  # a task that hides its sealed summary has waited to see the others
+            chosen[origin] = versions[-1]
+    return chosen, refused

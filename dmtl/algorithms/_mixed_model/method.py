@@ -1,0 +1,123 @@
+"""The settings of ``mixed-model`` and of ``auto``."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import ClassVar, Literal
+
+from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes
+from dmtl.algorithms._relay._claim import CHECKED_PRIOR
+from dmtl.core._claim import Claim
+from dmtl.core._needs import Sharing
+from dmtl.core.errors import ConfigError
+from dmtl.core.schedules import Schedule
+from dmtl.core.types import Method, Needs
+
+__all__ = ["Auto", "MixedModel"]
+
+
+@dataclass(frozen=True, slots=True)
+class MixedModel(Method):
+    r"""Mixed model: ranks gossip summaries of their rows, screen them, and each fits population and task; no settings.
+
+    Model: x_k = m + b_k, b_k ~ N(0, S). A summary is the quadratic form of a task's likelihood: exact for least
+    squares, and refined in three passes for classes and counts. Ranks relay the summaries of all tasks to
+    their neighbours. A summary is sealed by a hash or signed, so a relay can drop it but not alter it. Each rank
+    screens what it holds, fits m and S by restricted maximum likelihood, and then its own model under that prior. It
+    falls back on learning alone where its rows contradict the prior, and limits its move where camps, rejections or a
+    cut put the majority in doubt. S is a variance for each column plus the principal axes of the tasks' deviations.
+
+    With random=COLUMNS and robust=false it is the classical model of lme4, with an unstructured S.
+    For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial'; their l2 and batch have no effect.
+    The number of rounds follows from the graph. It gives effects, standard errors and the tasks that do not fit: see
+    'dmtl summary'.
+
+    Byzantine ranks: impossible summaries are rejected, overweight ones are cut to the upper quartile, and outlying or
+    colluding ones lose weight. docs/auto.md explains them, and SECURITY.md what a summary discloses.
+
+    Message: a few summaries of d (d + 3) / 2 + 2 numbers each.
+    Ours. That summaries suffice is shown by Luo et al., "DLMM as a lossless one-shot algorithm for collaborative
+    multi-site distributed linear mixed models", Nature Communications 13, 2022.
+    """
+
+    random: str = ""
+    """columns with random slopes, joined by +; 1: a random intercept alone; 0: none; empty: learnt"""
+    robust: bool = True
+    """whether summaries are screened"""
+    nearest: int = 0
+    """tasks that a rank keeps, by their distance; 0: all, or beyond 128 MB of summaries a common random sample"""
+    flooding: Literal["auto", "ranks", "processes"] = "auto"
+    """who relays; 'processes' needs reliable links and one round a pass, and is the choice of auto above 32 ranks"""
+    certify: int = 0
+    """lying tasks against which the second interval of each effect holds; 0: a fifth of the tasks"""
+    complete_rows: bool = False
+    """whether the effects come from the rows without gaps, whose summaries are then sent too; 'auto' gives true"""
+    validation_folds: int = 0
+    """folds of a cross-validation, whose summaries are then sent too; 0: none"""
+    trust_majority: bool = True
+    """whether a rank believes a majority that nothing contradicts; false: only as far as its own rows confirm it"""
+
+    needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED | Needs.LIKELIHOOD
+    planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph
+    self_contained: ClassVar[bool] = True
+    _sharing: ClassVar[Sharing] = Sharing.SEALED_SUMMARIES
+    _personalises: ClassVar[bool] = True
+
+    def __post_init__(self) -> None:
+        if self.nearest < 0 or self.nearest == 1:
+            raise ConfigError(f"'mixed-model' has nearest={self.nearest}. Give at least 2 tasks, or 0 for the default.")
+        if self.certify < 0:
+            raise ConfigError(f"certify is {self.certify}. Give a number of tasks that may lie, or 0 for a fifth.")
+        if self.validation_folds not in (0, *range(2, 101)):
+            raise ConfigError(
+                f"validation_folds is {self.validation_folds}. Give a number from 2 to 100, or 0 for none."
+            )
+
+    def _declare_bound(self) -> Claim:
+        return CHECKED_PRIOR
+
+    def exposure(self) -> str:
+        """Return what false summaries do without the screen."""
+        return "" if self.robust else "with robust=false believes every summary. Leave that setting out."
+
+
+@dataclass(frozen=True, slots=True)
+class Auto(EmpiricalBayes):
+    r"""Automatic choice: 'mixed-model' or 'empirical-bayes' for linear models, and 'median-pull' for networks.
+
+    The run says what was chosen and why, and is stored under that name. 'empirical-bayes' is chosen with
+    summaries=false, with its own settings directions or folds, for more than 400 parameters, where half of the tasks
+    have fewer rows than their 50 or more features and rely on a few of these, for a likelihood of your own, where most
+    sites are too small to share a summary, and with options that concern rounds of models: a screen, compression,
+    --stop, too few --rounds, a time-varying graph, asynchronous ranks, or ranks that join at any time. The settings
+    random, robust, nearest and certify ask for 'mixed-model'.
+    'empirical-bayes' gets sealed=true wherever it can have that. Neural networks, your own loops, and
+    your own losses without a likelihood get 'median-pull'.
+
+    Message: that of the chosen method.
+    Ours.
+    """
+
+    directions: int = 4
+    """as for 'empirical-bayes'"""
+    folds: int = 7
+    """as for 'empirical-bayes'"""
+    random: str = ""
+    """as for 'mixed-model'"""
+    robust: bool = True
+    """as for 'mixed-model'"""
+    nearest: int = 0
+    """as for 'mixed-model'"""
+    summaries: bool = True
+    """whether summaries of a rank's rows may leave it"""
+    certify: int = 0
+    """as for 'mixed-model'"""
+    validation_folds: int = 0
+    """as for 'mixed-model', if that is chosen"""
+    trust_majority: bool = field(default=True, kw_only=True)
+    """whether a rank believes a majority that nothing contradicts; false: only as far as its own rows confirm it"""
+    step_size: Schedule | None = field(default=None, kw_only=True)
+    """as for 'median-pull'; default for neural networks: the ranks vote for one from 0.001 to 0.015"""
+
+    sealed: ClassVar[bool] = False  # type: ignore[misc]  # No setting: the planner chooses it.
+    hedged: ClassVar[bool] = True  # type: ignore[misc]

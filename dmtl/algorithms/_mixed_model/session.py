@@ -1,0 +1,197 @@
+"""What the ranks of one process have in common during a run of ``mixed-model``.
+
+Everything here is agreed before round 0, or is a cache of a pure function. A record is checked and factorised once in a
+process, and ranks that hold the same records share one fit, with the bits that each would get alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import cast
+
+from dmtl._mixed.fit import Prior
+from dmtl._mixed.own_model import OwnModel
+from dmtl._mixed.own_task import ENOUGH_ARRIVED, OwnTask, make_own_tasks, to_classes
+from dmtl.algorithms._mixed_model.conclusions import Conclusions
+from dmtl.algorithms._mixed_model.records import Codec, Record, digest_rows, factorise_records, write_summaries
+from dmtl.algorithms._mixed_model.subsets import Subset
+from dmtl.algorithms._relay.schedule import Schedule
+from dmtl.algorithms._relay.seal import Author
+from dmtl.algorithms._relay.selection import Selection
+from dmtl.core._summary import Summary
+from dmtl.core.errors import CompatibilityError
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.types import Inbox, Task
+
+__all__ = ["Session"]
+
+REMEMBERED_FITS = 3
+POPULATION_BYTES = 2**20
+"""Every rank keeps the population while the copies of all ranks stay below this size."""
+
+
+class Session:
+    """The design, the schedule and the seals of a run, and the caches of a process."""
+
+    def __init__(self, codec: Codec, schedule: Schedule, selection: Selection) -> None:
+        self.codec = codec
+        self.design = codec.design
+        self.to_classes = to_classes(codec.design)
+        self.schedule = schedule
+        self.selection = selection
+        self.subsets = [Subset("all", codec.design)]
+        """Those whose summaries a record holds, in its order."""
+        self.shares_folds = False
+        """Whether all processes can read the whole table, and so may fit folds for each other."""
+        self.silent: frozenset[int] = frozenset()
+        """The ``droppers`` that do not even send their own records."""
+        self.byzantine: frozenset[int] = frozenset()
+        self.droppers: frozenset[int] = frozenset()
+        """The simulated Byzantine ranks that relay only the records of their kind."""
+        self.withholding: frozenset[int] = frozenset()
+        """The ranks that have announced that they send no summary."""
+        self.first_summaries: dict[int, list[Summary]] = {}
+        """What each rank of this process has sealed."""
+        self._authors: dict[int, Author] = {}
+        self._first_headers: set[bytes] = set()
+        self._reachable: dict[int, frozenset[int]] = {}
+        self._conclusions: dict[tuple[frozenset[bytes], frozenset[int]], list[Conclusions]] = {}
+        self._best_informed = (0.0, 0)
+        """The arrived share and the negated number of the last rank that has kept the population."""
+
+    @property
+    def own_tasks(self) -> dict[int, OwnTask]:
+        """What the ranks of this process compute from all their rows."""
+        return self.subsets[0].own_tasks
+
+    def prepare(self, tasks: Mapping[int, Task], site_secret: bytes = b"", has_exact_secrets: bool = False) -> None:
+        """Take the tasks of the ranks of this process; ``has_exact_secrets`` is explained by ``digest_rows``."""
+        for rank, task in tasks.items():
+            rows = task._observations() if isinstance(task, Likelihood) else None
+            if rows is None or (rows.family, rows.x.shape[1]) != (self.design.family, self.design.features):
+                raise CompatibilityError(
+                    f"'mixed-model' needs the same loss and features on all ranks, and rank {rank} has others. "
+                    f"Give all ranks the same."
+                )
+            self._authors[rank] = Author(rank, digest_rows(rows, has_exact_secrets), site_secret)
+        likelihoods = cast(list[Likelihood], list(tasks.values()))
+        self.own_tasks.update(zip(tasks, make_own_tasks(likelihoods, self.design, compares_alone=False), strict=True))
+
+    def summarise_first(self, rank: int) -> list[Summary]:
+        """Return the true first summary of each subset of a rank's rows."""
+        return [subset.summarise_first(rank) for subset in self.subsets]
+
+    def announce(self, rank: int, forged: list[Summary] | None = None) -> bytes:
+        """Return the seal of a rank's first summaries, which a Byzantine rank may have ``forged``."""
+        self.first_summaries[rank] = forged or self.summarise_first(rank)
+        payload = write_summaries(self.first_summaries[rank])
+        return self.codec.seals.announce(self._authors[rank], payload, signs=self.schedule.passes > 1)
+
+    def accept(self, announcements: Sequence[bytes]) -> None:
+        """Keep what all ranks have announced before round 0."""
+        self.codec.seals.accept(announcements)
+        self.withholding = frozenset(rank for rank, announcement in enumerate(announcements) if not announcement)
+
+    def issue_first(self, rank: int) -> list[Record]:
+        """Return the record of the summaries that a rank has sealed."""
+        records = self.issue(rank, self.first_summaries.get(rank, ()), 0)
+        self._first_headers.update(record.header for record in records)
+        return records
+
+    def issue(self, rank: int, summaries: Sequence[Summary], pass_number: int) -> list[Record]:
+        """Return a record of a rank of this process; none if the rank has announced that it shares nothing."""
+        if rank not in self.codec.seals.origins:
+            return []
+        return [self.codec.write(self.codec.seals.issue(self._authors[rank], write_summaries(summaries), pass_number))]
+
+    def receive(self, rank: int, inbox: Inbox, known: Collection[bytes]) -> list[Record]:
+        """Return the authentic records in a rank's messages that it keeps and whose headers are not ``known``."""
+        slots = self.codec.unpack(inbox, self.schedule.slots)
+        return self.codec.read_new(slots, self.selection.find_kept(rank), range(self.schedule.passes), known)
+
+    def find_reachable(self, rank: int) -> frozenset[int]:
+        """Return the tasks that a rank keeps and whose records get to it around the ``droppers``."""
+        kept = self.selection.find_kept(rank)
+        if not self.droppers:
+            return kept
+        if rank not in self._reachable:
+            colluders = self.byzantine - self.silent
+            if rank in self.droppers:  # It hears all that its neighbours hear, which may be known already.
+                neighbours = set(self.selection.links.sources_of(rank)) - self.droppers
+                return frozenset().union(kept & colluders, *map(self.find_reachable, neighbours))
+            relays = self.selection.find_linked(rank, set(range(self.selection.links.size)) - self.droppers)
+            self._reachable.update(dict.fromkeys(relays, kept & (relays | colluders)))
+        return self._reachable[rank]
+
+    def keep_connected(self, rank: int, records: list[Record]) -> list[Record]:
+        """Return the records that count for a rank: if many are missing, those of the tasks that are linked to it.
+
+        Liars that cut a graph can pass on the records of all other liars, who would then outnumber the honest tasks of
+        a component. An honest relay sends its own record too, so a task beyond the missing ones was let through by a
+        liar.
+        """
+        kept = self.selection.find_kept(rank)
+        origins = {record.origin for record in records}
+        if len(origins) / max(len(kept - self.withholding), 1) >= ENOUGH_ARRIVED or self.selection.is_sample:
+            return records
+        linked = self.selection.find_linked(rank, origins | self.withholding)
+        return [record for record in records if record.origin in linked]
+
+    def conclude(self, records: Sequence[Record], kept: Collection[int], index: int) -> Conclusions:
+        """Return the conclusions about the subset at ``index``, for ranks that want these ``kept`` tasks."""
+        subset = self.subsets[index]
+        records = [record.select(index) for record in records]
+        withheld = {record.origin for record in records if index and not (record.pass_number or record.summary.rows)}
+        records = [record for record in records if record.origin not in withheld]
+        for record in records:
+            own = subset.find_shared(record.origin) if record.header in self._first_headers else None
+            is_true = own and self.first_summaries[record.origin][index] is own.rows
+            if own and is_true and own.pseudo_rows and own.pseudo_rows.x.any():
+                vars(record)["pseudo_rows"] = own.pseudo_rows  # It need not be factorised again.
+        factorise_records(records)
+        return Conclusions(records, sorted(kept), subset.design, self.withholding | withheld)
+
+    def conclude_all(self, rank: int, records: Sequence[Record], passes: int) -> list[Conclusions]:
+        """Return the conclusions about each subset from a rank's own records of the first ``passes``."""
+        records = self.keep_connected(rank, [record for record in records if record.pass_number < passes])
+        kept = self.selection.find_kept(rank)
+        key = (frozenset(record.header for record in records), kept)
+        conclusions = self._conclusions.pop(key, None) or [
+            self.conclude(records, kept, index) for index in range(len(self.subsets))
+        ]
+        self._conclusions[key] = conclusions
+        if len(self._conclusions) > REMEMBERED_FITS:
+            del self._conclusions[next(iter(self._conclusions))]
+        return conclusions
+
+    def fit_own(
+        self, subset: Subset, conclusions: Conclusions, ranks: Sequence[int], passes: int
+    ) -> Sequence[tuple[Prior, OwnModel] | None]:
+        """Return the prior and the posterior of each of these ranks; None where there is no population."""
+        if conclusions.fit is None:
+            return [None] * len(ranks)
+        is_last = passes == self.schedule.passes
+        priors = self.list_priors(conclusions, ranks, is_last)
+        posteriors = subset.fit_own(ranks, priors, conclusions.arrived_share, is_last)
+        return [(posterior.prior, posterior) for posterior in posteriors]
+
+    def list_priors(self, conclusions: Conclusions, ranks: Sequence[int], is_last: bool) -> list[Prior]:
+        """Return the prior of each of these ranks, which may be those of another process."""
+        fit = conclusions.fit
+        assert fit
+        priors = map((conclusions.trustworthy if is_last else conclusions).prior_for, ranks)
+        return [prior._replace(dispersion=fit.dispersion, has_majority=fit.has_majority) for prior in priors]
+
+    def keeps_population(self, rank: int, conclusions: Conclusions) -> bool:
+        """Return whether a rank keeps what it knows about all tasks, which grows with their number.
+
+        In a large run only those honest ranks of a process do that know more than all before them.
+        """
+        size = self.to_classes.shape[0]
+        population_bytes = 24 * size**2 + (8 * size + 44) * self.selection.count
+        if len(self.own_tasks) == 1 or self.selection.links.size * population_bytes <= POPULATION_BYTES:
+            return True
+        if rank in self.byzantine or (conclusions.arrived_share, -rank) < self._best_informed:
+            return False
+        self._best_informed = (conclusions.arrived_share, -rank)
+        return True

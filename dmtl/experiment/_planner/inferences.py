@@ -1,0 +1,62 @@
+"""What the planner makes of settings that the user has left open, and how the user hears of it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from dmtl._inputs.advice import advise
+from dmtl.core._decision import Notice
+from dmtl.core._needs import Sharing
+from dmtl.core.errors import CompatibilityError
+from dmtl.core.types import Method
+from dmtl.experiment._planner.decisions import Settings
+from dmtl.experiment.config import Config, true_format
+from dmtl.experiment.settings import SPEC_KEYS
+from dmtl.experiment.specs import Explained
+from dmtl.formats.table import FIRST_FORMAT_WITH_HONEST_RANK
+
+__all__ = ["check_honest_rank", "decide_attack", "list_explanations", "log_inferences"]
+
+_SIGNING = ("auto", "mixed-model", "empirical-bayes")
+"""These methods may sign what they send, so that a message with flipped signs would merely be invalid."""
+
+
+def decide_attack(settings: Settings, method: Method) -> Settings:
+    """Give Byzantine ranks that have neither attack nor poison an attack that can act on the method."""
+    config = settings.config
+    if all(group.attack or group.poison for group in config.byzantine):
+        return settings
+    may_sign = config.algorithm["name"] in _SIGNING or method._sharing is Sharing.SIGNED_MODELS
+    name = "forge" if may_sign else "sign-flip"
+    reason = f"the attack is {name!r}, the default for {config.algorithm['name']!r}; {advise('attack')} sets another."
+    attack = {"name": name}
+    groups = [group if group.attack or group.poison else replace(group, attack=attack) for group in config.byzantine]
+    return settings.decide("byzantine.attack", name, reason, Notice.LOG).spell_out(byzantine=groups)
+
+
+def check_honest_rank(config: Config) -> None:
+    """Raise CompatibilityError if all ranks are Byzantine, in a configuration in which they have been placed."""
+    count = sum(len(group.ranks) for group in config.byzantine)
+    if count == config.ranks and true_format(config) >= FIRST_FORMAT_WITH_HONEST_RANK:
+        raise CompatibilityError(
+            f"no rank is honest: {count} of {count} are Byzantine, so there is no result to measure. "
+            + advise("byzantine", min(count - 1, max(1, count // 4)), "Give more ranks, or {}.")
+        )
+
+
+def list_explanations(config: Config) -> list[str]:
+    """Return the sentences of those specs that are not as the user has written them."""
+    specs = [getattr(config, key) for key in SPEC_KEYS]
+    specs += config.screen
+    specs += [fault for group in config.byzantine for fault in (group.attack, group.poison)]
+    return [*dict.fromkeys(spec.sentence for spec in specs if isinstance(spec, Explained))]
+
+
+def log_inferences(sentences: Iterable[str]) -> None:
+    """Tell a caller in Python what was inferred. Unless logging is configured, that goes to standard error."""
+    for sentence in sentences:
+        import logging  # Most runs have nothing to tell, and need not load it.
+
+        logging.getLogger("dmtl.inferences").warning("dmtl: %s", sentence)

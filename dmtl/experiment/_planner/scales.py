@@ -1,0 +1,53 @@
+"""Decide how features and targets are scaled."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from dmtl.algorithms.coupled.local import is_plain_local
+from dmtl.core.errors import CompatibilityError
+from dmtl.core.types import Method
+from dmtl.experiment._planner.decisions import Settings
+from dmtl.experiment.specs import describe
+from dmtl.experiment.stages.data import Rows
+from dmtl.experiment.user_code import is_place
+from dmtl.tasks.rows import Rescalable
+
+__all__ = ["decide_scales", "is_scale_part_of_model"]
+
+
+def is_scale_part_of_model(task: Mapping[str, Any] | None, features: object) -> bool:
+    """Return whether the scale decides which functions a linear model has: with a feature map, or without intercept."""
+    return bool(features) or not (task or {}).get("bias", True)
+
+
+def decide_scales(settings: Settings, method: Method, data: Rows) -> Settings:
+    """Replace ``auto`` in the scaling of features and targets."""
+    if settings.config.standardise == "auto":
+        # A ridge chosen by the evidence gains from the common scale, so a fair baseline gets that scale too.
+        chooses_ridge = isinstance(getattr(data.task, "l2", 0.0), str)
+        if is_plain_local(method) and not (chooses_ridge or data.pool.image_shape):
+            settings = settings.decide("standardise", "own", "a rank that learns alone knows only its own scale.")
+        else:
+            settings = settings.decide("standardise", "common", "models are comparable only on a common scale.")
+    return _decide_targets(settings, data)
+
+
+def _decide_targets(settings: Settings, data: Rows) -> Settings:
+    targets = settings.config.targets
+    task = data.task
+    name = describe("task", task)["name"]
+    if data.pool.classes:
+        return settings.decide("targets", "none", "classes have no scale.")
+    if targets == "auto":
+        # Synthetic data keep the units of their papers, and the user's own task may compute errors by itself.
+        if isinstance(task, Rescalable) and task.rescaled and data.pool.truth is None and not is_place(name):
+            return settings.decide("targets", settings.config.standardise, "targets are scaled as the features are.")
+        return settings.decide("targets", "none", "the targets of these data or of this loss keep their units.")
+    if targets != "none" and not isinstance(task, Rescalable):
+        raise CompatibilityError(
+            f"--targets {targets} changes the units of the targets, and task {name!r} would report its errors "
+            f"in the new ones. Leave it out."
+        )
+    return settings

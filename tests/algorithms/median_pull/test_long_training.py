@@ -1,0 +1,63 @@
+"""Weight decay does not erase what neighbours have taught a neural network under 'auto'."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.algorithms._median_pull.method import MedianPull
+from dmtl.algorithms._median_pull.probe import Probe
+from dmtl.algorithms.local_steps.steps import Moments
+from dmtl.tasks import MLP
+from tests.algorithms.median_pull.test_median_pull import make_sites
+
+
+def make_decaying_sites(l2):
+    return [replace(site, settings=MLP("16", l2=l2)) for site in make_sites()[:5]]
+
+
+def test_ten_times_the_rounds_keep_the_gain():
+    method = MedianPull(1, steps=4, step_size=0.015, checks=True, trust_majority=True)
+    run = dmtl.simulate("complete", make_decaying_sites(0.003), method, rounds=300, every=30)
+    errors = run.history["test_error"].mean(axis=1)
+    assert errors[-1] < 1.05 * errors[-10]
+
+
+def test_a_loop_with_weight_decay_keeps_its_gain():
+    sites = make_decaying_sites(0.005)
+
+    def train():
+        with dmtl.join(method="auto", topology="complete") as peer:
+            site = sites[peer.rank]
+            model = site.start(np.random.default_rng(0))
+            errors = []
+            for step in range(1201):
+                if step % 3 == 0:
+                    peer.average(model)
+                if step in (150, 1200):
+                    errors.append(site.evaluate(model)["test_error"])
+                model -= 0.3 * site.grad(model)
+            return errors
+
+    early, late = np.mean(dmtl.spawn(train, ranks=5), axis=0)
+    assert late < 1.05 * early
+
+
+def test_the_ridge_takes_a_bounded_share_of_a_weight_that_no_row_needs():
+    site = make_sites()[0]
+    rows = site.parts.train
+    blind = replace(site, parts=site.parts._replace(train=rows._replace(x=0 * rows.x)))
+    start = blind.start(np.random.default_rng(0))
+    view = dmtl.plan(dmtl.Config(), ranks=2).node(0).view
+    moments = Moments(0 * start, 0 * start, 1000)
+    trained, _ = MedianPull(step_size=0.01, trust_majority=True).train(start, moments, blind, view, 0)
+    lost = 1 - trained[:1024] / start[:1024]
+    assert 0 < lost.min() <= lost.max() <= 10 / (2 * 1000)
+
+
+def test_late_rounds_have_a_bounded_weight_in_the_agreement():
+    rng = np.random.default_rng(0)
+    probe = Probe.at_start(np.zeros(500), 1, True, True)._replace(rounds=9999, evidence=np.ones(1))
+    probe = probe.observe(rng.standard_normal(500), rng.standard_normal((1, 500)), np.ones(1, bool))
+    assert probe.evidence[0] - 1 == pytest.approx(200 / 10_000**2)

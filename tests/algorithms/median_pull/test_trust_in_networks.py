@@ -1,0 +1,204 @@
+"""Networks under 'auto' cooperate unless something speaks against it, and say how far they did."""
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.algorithms._median_pull.method import MedianPull
+from dmtl.algorithms._median_pull.probe import Probe
+from dmtl.algorithms._median_pull.record import Record
+from dmtl.runtime.simulated import run_nodes
+from tests.algorithms.median_pull.test_median_pull import make_sites
+from tests.support.commands import dmtl as command
+
+pytestmark = pytest.mark.filterwarnings("ignore:beyond the guarantee. 'median-pull' has a defence")
+
+
+def measure(sites, strength, byzantine):
+    method = MedianPull(strength, steps=6, step_size=0.005, checks=True, trust_majority=True)
+    run = dmtl.simulate("complete", sites, method, rounds=12, every=12, byzantine=byzantine, force=True)
+    return run.history["test_error"][-1, :8].mean()
+
+
+@pytest.mark.parametrize(
+    ("camps", "byzantine", "most"), [(1, None, 0.8), (1, {8: "forge", 9: "forge"}, 0.85), (3, None, 1.02)]
+)
+def test_related_sites_gain_and_conflicting_ones_lose_nothing(camps, byzantine, most):
+    assert measure(make_sites(camps), 1, byzantine) < most * measure(make_sites(camps), 0, None)
+
+
+@pytest.mark.parametrize("private", [{}, {"private": "head"}])
+def test_the_model_of_a_rank_has_been_trained_since_its_last_pull(private):
+    settings = {"data": "produc", "tasks": "0-4", "task": "mlp:hidden=16", "algorithm": "auto", **private}
+    plan = dmtl.plan(dmtl.load(settings))
+    states = run_nodes([plan.node(rank) for rank in range(5)], 6)
+    pulled = [state for state in states if state.model.trust.any()]
+    assert pulled
+    for state in pulled:
+        np.testing.assert_array_equal(state.x, state.model.cooperative.w if private else state.model.psi)
+
+
+@pytest.mark.parametrize("scale", [0.0, 1.0, 1e9])
+def test_whatever_neighbours_send_a_pull_is_bounded_and_undoes_at_most_a_fifth_of_the_update(scale):
+    rng = np.random.default_rng(0)
+    models = rng.standard_normal(500) + rng.standard_normal((5, 500))
+    update = models[0]
+    present = np.ones(4, bool)
+    probe = Probe.at_start(np.zeros(500), 4, True, True).observe(update, models[1:], present)
+    pull = probe.compute_pull(update, -scale * models[1:], present, np.ones(4), 1.0)
+    assert -pull @ update == pytest.approx(0.2 * update @ update)
+    assert np.linalg.norm(pull) <= 5 * np.linalg.norm(update)
+
+
+def test_a_neighbour_is_refuted_by_becoming_worse_and_not_by_being_poor_or_by_one_row():
+    present = np.ones(3, bool)
+    losses = np.repeat([[0.1], [0.2], [5.0], [0.2]], 20, axis=1)
+    record = Record.at_start(3)._replace(unit=1.0).observe(losses, present, present)._replace(rounds=10)
+    losses[1] = 0.6
+    losses[3, 0] = np.inf
+    assert record.observe(losses, present, present).refuted.tolist() == [True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "is_refuted"),
+    [
+        pytest.param([0.1, 3], [0.1, 9], False, id="forgets a borrowed class"),
+        pytest.param([0.1, 3], [9, 0.1], True, id="forgets its own class"),
+        pytest.param([1, 1], [0.1, 9], True, id="begins with the initial model"),
+        pytest.param([9, np.nan], [0.1, 9], True, id="begins with nonsense"),
+    ],
+)
+def test_a_neighbour_answers_for_the_rows_that_it_has_learnt_by_itself(first, last, is_refuted):
+    present = np.ones(1, bool)
+    record = Record.at_start(1, selects_rows=True).observe_start(np.ones(2))
+    for rounds, losses in enumerate([first, *[[0.1, 0.1]] * 10, last]):
+        record = record._replace(rounds=rounds).observe(np.array([[0.0, 0.0], losses]), present, present)
+    assert record.refuted.tolist() == [is_refuted]
+
+
+def test_honest_sites_with_two_classes_each_do_not_warn_when_the_pull_fades():
+    sites = {"data": "digits", "ranks": 10, "test": 0.5, "partition": "shards", "topology": "random-regular:d=6"}
+    plan = dmtl.plan(dmtl.load({**sites, "task": "mlp:hidden=32", "algorithm": "auto:step_size=0.015", "seed": 1}))
+    reports = [state.model.record.report() for state in run_nodes([plan.node(rank) for rank in range(10)], 60)]
+    assert not any(report["doubted"] for report in reports)
+    assert np.median([report["followed"] for report in reports]) > 0.5
+
+
+def test_neighbours_are_related_if_one_of_them_fits_each_row():
+    def observe(losses):
+        present = np.ones(2, bool)
+        return Record.at_start(2)._replace(unit=1.0).observe(np.array(losses), present, present)
+
+    assert observe([[0, 0], [0, 9], [9, 0]]).has_related_neighbours
+    assert not observe([[0, 0], [0, 9], [0, 9]]).has_related_neighbours
+
+
+def compare_with_alone(**settings):
+    """Return the test error of ten ranks under 'auto' over that of the same training alone."""
+    errors = []
+    for method in ("auto", "median-pull:strength=0"):
+        plan = dmtl.plan(dmtl.load({"task": "mlp:hidden=32", "seed": 2, "algorithm": method, **settings}))
+        nodes = [plan.node(rank) for rank in range(10)]
+        pairs = zip(nodes, run_nodes(nodes, 100), strict=True)
+        errors.append(np.mean([node.task.evaluate(state.x)["test_error"] for node, state in pairs]))
+    return errors[0] / errors[1]
+
+
+def test_tasks_that_share_only_their_frequent_class_lose_nothing():
+    assert compare_with_alone(data="digits-one-vs-rest", test=0.7, topology="random-regular:d=6") < 1.05
+
+
+def test_ranks_with_a_single_neighbour_gain():
+    assert compare_with_alone(data="digits", ranks=10, test=0.8, topology="star") < 0.58
+
+
+@pytest.mark.parametrize(("rounds", "share"), [(40, 0.2), (100, 0.5), (200, 1.0), (10_000, 1.0)])
+def test_a_pull_may_undo_more_as_training_goes_on_but_never_more_than_the_update(rounds, share):
+    update = np.random.default_rng(0).standard_normal(500)
+    probe = Probe.at_start(np.zeros(500), 1, True, True)._replace(rounds=rounds, learnt=rounds * update)
+    assert -probe.limit_pull(update, -10 * update, 1.0) @ update == pytest.approx(share * update @ update)
+
+
+def test_without_lasting_a_pull_that_training_keeps_undoing_shrinks():
+    rng = np.random.default_rng(0)
+    pull, update = rng.standard_normal((2, 500))
+    present = np.ones(1, bool)
+    lengths = []
+    for undone in (0.2, 0.6):
+        model = np.zeros(500)
+        probe = Probe.at_start(model, 1, True, True, lasting=False)
+        for _ in range(20):
+            trained = model + update - undone * pull
+            probe = probe.observe(trained, trained[None], present)
+            model = trained + pull
+            observed = probe
+            probe = probe.restart(model)
+        assert observed.resistance == pytest.approx(undone, abs=0.1)
+        lengths.append(np.linalg.norm(observed.limit_pull(trained, 0.01 * update, 1.0)))
+    assert lengths[0] == pytest.approx(0.01 * np.linalg.norm(update))
+    assert lengths[1] < lengths[0] / 4
+
+
+def test_a_majority_of_copies_is_found_and_a_distant_third_makes_nobody_a_copy():
+    rng = np.random.default_rng(0)
+    own, *honest = rng.standard_normal(2000) + rng.standard_normal((10, 2000))
+    probe = Probe.at_start(np.zeros(2000), 9, True, True)
+    copied = np.array(honest)
+    copied[4:] += 0.7 * (own - copied[4:])
+    assert probe.observe(own, copied, np.ones(9, bool)).copies.tolist() == [False] * 4 + [True] * 5
+    copied[3] = copied[4]
+    assert not probe.observe(own, copied, np.ones(9, bool)).copies.any()
+
+
+def test_five_of_nine_neighbours_cannot_move_a_rank_against_the_others():
+    rng = np.random.default_rng(0)
+    own, *others = rng.standard_normal(500) + rng.standard_normal((10, 500))
+    present = np.ones(9, bool)
+    probe = Probe.at_start(np.zeros(500), 9, True, True).observe(own, np.array(others), present)
+    for raised, moves in ((5, False), (6, True)):
+        models = own + np.where(np.arange(9) < raised, 1.0, -1.0)[:, None]
+        assert probe.compute_pull(own, models, present, np.ones(9), 1.0).any() == moves
+
+
+def test_a_rank_that_a_majority_has_misled_warns_and_undoes_harm(monkeypatch):
+    def simulate():
+        method = MedianPull(1, steps=6, step_size=0.003, checks=True, trust_majority=True)
+        byzantine = dict.fromkeys(range(2, 6), "forge")
+        return dmtl.simulate("complete", make_sites(1)[:6], method, rounds=60, every=60, byzantine=byzantine)
+
+    with pytest.warns(UserWarning, match="at 2 of 2 ranks, most neighbours' models"):
+        run = simulate()
+    assert "2 stayed alone because the neighbours' models became worse" in run.following
+    monkeypatch.setattr(Record, "is_retreating", False)
+    with pytest.warns(UserWarning, match="or be Byzantine"):
+        without_retreat = simulate()
+    assert run.history["test_error"][-1, :2].mean() < 0.8 * without_retreat.history["test_error"][-1, :2].mean()
+
+
+@pytest.mark.parametrize("loss", ["mlp", "torch"])
+def test_the_groups_of_a_file_reach_the_rows_that_a_network_holds_out(tmp_path, loss):
+    if loss != "mlp":
+        pytest.importorskip("torch")
+        (tmp_path / "net.py").write_text("import torch\ndef make():\n    return torch.nn.Linear(1, 2)\n")
+        loss = f"torch:{tmp_path}/net.py:make"
+    groups = np.arange(200) // 5
+    np.savez(tmp_path / "rows.npz", X=groups[:, None] / 7, y=groups % 2, task=groups // 20, group=groups)
+    settings = {"data": str(tmp_path / "rows.npz"), "task": loss, "algorithm": "auto:trust_majority=false"}
+    node = dmtl.plan(dmtl.load(settings)).node(0)
+    kept, held_out = (set(task.parts.train.x[:, 0].tolist()) for task in node.algorithm._divide_rows(node.task))
+    assert held_out
+    assert not kept & held_out
+
+
+def test_the_run_and_the_report_say_who_followed_and_why_the_others_did_not(tmp_path):
+    run = "run --data digits --ranks 5 --loss mlp:hidden=8 --algorithm auto --rounds 4 --byzantine 1,4 --attack silent"
+    for result in (command(*run.split(), "--force", "--out", str(tmp_path)), command("report", str(tmp_path))):
+        text = " ".join((result.stdout + result.stderr).split())
+        assert "2 of 3 ranks followed their neighbours, with a mean weight of 0." in text
+        assert "1 stayed alone because no message arrived" in text
+
+
+def test_a_study_and_its_report_say_who_followed_in_each_combination(tmp_path):
+    study = "study --data digits --ranks 3 --loss mlp:hidden=8 --rounds 3 --seeds 2 --jobs 1 --over algorithm=auto"
+    for result in (command(*study.split(), "--out", str(tmp_path)), command("report", str(tmp_path))):
+        assert "algorithm=auto, all seeds: 6 of 6 ranks followed" in " ".join(result.stderr.split())

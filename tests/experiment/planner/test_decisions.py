@@ -1,0 +1,160 @@
+"""The planner keeps the request, records its decisions, and never replaces a setting or a defence silently."""
+
+import tomllib
+
+import msgspec
+import numpy as np
+import pytest
+
+from dmtl import Config, plan
+from dmtl.algorithms import Laplacian
+from dmtl.cli.check import examine
+from dmtl.experiment._planner.decisions import Settings
+from dmtl.experiment.config import digest, load, to_toml
+from dmtl.experiment.termination import FIXED
+from dmtl.results._advice import advise_on_loss
+
+RUN = {"ranks": 6, "topology": "complete"}
+
+
+def make_plan(**settings):
+    return plan(load(RUN | settings))
+
+
+def list_overruled(run):
+    return {one.setting: (one.overruled, one.value) for one in run.decisions if one.overruled is not None}
+
+
+@pytest.mark.parametrize("method", ["laplacian", "pdmm", "trace-norm", "auto", "resilient-mtl", "local"])
+@pytest.mark.parametrize("options", [{}, {"screen": "auto", "byzantine": 1}])
+def test_each_changed_setting_has_one_record_and_the_request_stays(method, options, monkeypatch):
+    revised = set()
+    decide = Settings.decide
+
+    def watch_decision(settings, setting, *arguments):
+        revised.update(earlier.setting for earlier in settings.decisions if earlier.setting == setting)
+        return decide(settings, setting, *arguments)
+
+    monkeypatch.setattr(Settings, "decide", watch_decision)
+    run = make_plan(algorithm=method, **options)
+    assert revised <= {"rounds"}  # Only the length is estimated first, and revised once the tasks have been built.
+    assert run.request == load(RUN | options | {"algorithm": method})
+    values = {decision.setting: decision.value for decision in run.decisions}
+    for key in ("personalise", "held_out", "rounds", "stop", "eval_every", "standardise", "targets", "screen"):
+        assert getattr(run.config, key) == values.get(key, getattr(run.request, key))
+    assert not list_overruled(run)
+    report = "\n".join(line.text for lines in examine(run).values() for line in lines)
+    assert [report.count(decision.reason) for decision in run.decisions] == [1] * len(values)
+
+
+@pytest.mark.parametrize(
+    ("settings", "setting", "values", "words"),
+    [
+        ({"screen": "gate-cap-anchor", "held_out": 0}, "held_out", (0, 0.3), "--held-out 0 is replaced by 0.3"),
+        (
+            {"algorithm": "laplacian:solver=fast", "task": "least-squares:batch=4"},
+            *("algorithm.solver", ("fast", "gradient"), "solver=fast is replaced by gradient"),
+        ),
+        (
+            {"algorithm": Laplacian(solver="fast"), "screen": "median"},
+            *("algorithm.solver", ("fast", "gradient"), "solver=fast is replaced by gradient"),
+        ),
+        (
+            {"algorithm": "trace-norm:form=replicated", "link": "drop=0.1"},
+            *("algorithm.form", ("replicated", "asynchronous"), "form=replicated is replaced by asynchronous"),
+        ),
+        (
+            {"algorithm": "dmtrl:screened=false", "screen": "auto"},
+            *("algorithm.screened", (False, True), "screened=false is replaced by true: --screen auto"),
+        ),
+        ({"tune_folds": 3}, "tune_folds", (3, None), "--tune-folds is left out"),
+    ],
+)
+def test_a_stated_setting_is_replaced_only_with_a_warning(settings, setting, values, words):
+    run = make_plan(**settings)
+    assert list_overruled(run) == {setting: values}
+    assert sum(words in warning for warning in run.warnings) == 1
+    assert not list_overruled(plan(load(tomllib.loads(to_toml(run.config)))))
+
+
+def test_defaults_of_an_object_or_of_a_printed_configuration_are_not_stated():
+    config = Config(**RUN, algorithm=Laplacian(), screen="gate-cap-anchor")
+    assert not list_overruled(plan(config))
+    assert not list_overruled(plan(load(msgspec.to_builtins(config))))
+
+
+@pytest.mark.parametrize(
+    "settings", [{"algorithm": "resilient-mtl"}, {"algorithm": "diffusion", "screen": "auto", "personalise": False}]
+)
+def test_a_choice_that_needs_held_out_rows_is_avoided_on_request(settings):
+    assert make_plan(**settings).config.held_out == 0.3
+    run = make_plan(**settings, held_out=0)
+    assert run.config.held_out == 0
+    assert plan(load(tomllib.loads(to_toml(run.config)))).run_identity == run.run_identity
+
+
+@pytest.mark.parametrize("method", ["trace-norm", "dmtrl"])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"stop": "stalled=50"},
+        {"stop": "gap=1e-3"},
+        {"compressor": "top-k:0.5"},
+        {"transport": "simulated-async", "seconds": 5},
+        {"tune": "auto"},
+    ],
+)
+def test_an_option_gives_way_to_the_screened_form(method, options):
+    defended = {"algorithm": method, "screen": "auto", "byzantine": 1}
+    run = make_plan(**defended, **options)
+    assert digest(run.config) == digest(make_plan(**defended).config)
+    assert run.guarantee
+    assert run.compressor is None
+    assert list_overruled(run).keys() == options.keys()
+    assert len(run.warnings) == len(options)
+
+
+def test_settings_of_format_9_keep_their_plain_form():
+    run = make_plan(algorithm="dmtrl", screen="auto", stop="stalled=50", format=9)
+    assert (run.method.screened, run.config.stop, run.config.personalise) == (False, "stalled=50", None)
+
+
+@pytest.mark.parametrize("method", ["pmtl", "frank-wolfe"])
+def test_a_method_without_a_defence_gets_the_last_step_even_for_equal_tasks(method):
+    settings = {"data": "digits", "partition": "iid", "screen": "auto"}
+    assert make_plan(algorithm=method, **settings).config.personalise
+    assert not make_plan(algorithm="diffusion", **settings).config.personalise
+
+
+@pytest.mark.parametrize("method", ["pmtl", "frank-wolfe"])
+def test_a_run_whose_stopping_criterion_gave_way_to_the_last_step_has_a_fixed_length(method):
+    run = make_plan(algorithm=method, screen="auto", stop="gap=1e-3")
+    assert (run.config.stop, run.config.rounds, run.config.personalise) == ("", FIXED, True)
+
+
+def test_a_run_whose_loss_has_no_screened_form_is_not_advised_what_it_has_tried():
+    run = make_plan(
+        algorithm="dmtrl", task="hinge", data="synthetic:classes=2", screen="auto", byzantine=1, stop="stalled=50"
+    )
+    assert run.config.stop == "stalled=50"
+    assert "--screen auto has no effect" in run.warnings[0]
+    assert "turns its defence on" not in " ".join(run.warnings)
+    assert "--algorithm" in advise_on_loss(msgspec.to_builtins(run.config), True, False)
+
+
+def test_compression_gives_way_to_the_defence_against_a_majority():
+    run = make_plan(algorithm="auto:trust_majority=false", compressor="top-k")
+    assert digest(run.config) == digest(make_plan(algorithm="auto:trust_majority=false").config)
+    assert [*list_overruled(run)] == ["compressor"]
+    assert make_plan(algorithm="auto", compressor="top-k").compressor
+
+
+@pytest.mark.parametrize(
+    ("method", "is_limited"), [("private-coordinate-descent:epsilon=1,step_size=0.1", False), ("laplacian", True)]
+)
+def test_a_model_with_privacy_noise_holds_no_largest_count(tmp_path, method, is_limited):
+    rng = np.random.default_rng(0)
+    np.savez(tmp_path / "rows.npz", X=rng.normal(size=(120, 2)), y=rng.poisson(30, 120), task=np.arange(120) % 6)
+    run = make_plan(data=f"file:{tmp_path / 'rows.npz'}", task="poisson", algorithm=method)
+    assert run.node(0).task.is_limited == run.config.task["limited"] == is_limited
+    assert any("not limited" in warning for warning in run.warnings) != is_limited
