@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import csv
-import hashlib
 import json
 import os
 import platform
@@ -172,21 +171,6 @@ def _mpirun(python: str) -> list[str]:
         raise SystemExit("there is no mpirun: pip install 'dmtl[mpi]', or load your cluster's MPI")
     version = subprocess.run([program, "--version"], capture_output=True, text=True, timeout=60).stdout
     return [program, "--oversubscribe"] if "Open MPI" in version else [program]
-
-
-def digest(models: Sequence[Vec]) -> str:
-    """Return a hexadecimal digest of all bits of the models."""
-    return hashlib.sha256(b"".join(np.ascontiguousarray(model).tobytes() for model in models)).hexdigest()
-
-
-def worst(accuracies: Vec) -> float:
-    """Return the mean over the worst tenth."""
-    return float(np.sort(accuracies)[: max(1, len(accuracies) // 10)].mean())
-
-
-def figures(seeds: Sequence[Vec]) -> tuple[str, str]:
-    """Return the mean and the mean over the worst tenth of each seed's accuracies, averaged over seeds."""
-    return f"{np.mean([each.mean() for each in seeds]):.1f}", f"{np.mean([worst(each) for each in seeds]):.1f}"
 
 
 def load() -> str:

@@ -22,9 +22,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import dmtl
 from benchmarks.accuracy.grouped_sets import SETS, build
-from benchmarks.harness import parser
+from benchmarks.harness import parser, say
 from dmtl.study.tables import markdown
 
+TIE = 2
+"""The difference of two errors, in per cent, up to which neither counts as better."""
 STORED = Path(__file__).with_name("lme4_errors.csv")
 R_PROGRAM = """
 arguments <- commandArgs(trailingOnly = TRUE)
@@ -94,17 +96,18 @@ def main() -> None:
     flags.add_argument("--sets", nargs="+", default=list(SETS), choices=list(SETS))
     given = flags.parse_args()
     warnings.simplefilter("ignore")
-    lines = [["set", "lme4", "`auto` above it, %", "in the worst division, %"]]
-    excesses = []
+    excesses = {}
     for name in given.sets:
         references = np.array([load_lme4_errors(name, seed) for seed in given.seeds])
-        reference = references[:, references.mean(axis=0).argmin()]
-        errors = np.array([fit_dmtl(name, seed) for seed in given.seeds])
-        excesses.append(100 * (errors.mean() / reference.mean() - 1))
-        worst = 100 * ((errors / reference).max() - 1)
-        lines.append([name, f"{reference.mean():.4g}", f"{excesses[-1]:+.1f}", f"{worst:+.1f}"])
-    lines += [["median", "", f"{np.median(excesses):+.1f}", ""], ["worst", "", f"{max(excesses):+.1f}", ""]]
-    print(markdown(lines))
+        error = np.mean([fit_dmtl(name, seed) for seed in given.seeds])
+        excesses[name] = 100 * (error / references.mean(axis=0).min() - 1)
+        say(f"{name}: {excesses[name]:+.1f} %")
+    percentages = np.array([*excesses.values()])
+    counts = [np.sum(percentages < -TIE), np.sum(np.abs(percentages) <= TIE), np.sum(percentages > TIE)]
+    order = sorted(excesses, key=excesses.__getitem__)
+    best, worst = (f"{excesses[name]:+.1f} % ({name})" for name in (order[0], order[-1]))
+    head = ["`auto` is better", f"within {TIE} %", "lme4 is better", "median", "best", "worst"]
+    print(markdown([head, [*map(str, counts), f"{np.median(percentages):+.1f} %", best, worst]]))
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
     python benchmarks/robustness/network_gain.py FOLDER [--cache FILE]
 
-It prints the tables of further.md. FOLDER has the files that network_sites.py names. It needs the extra 'data'.
+accuracy.md quotes the tables. FOLDER has the files that network_sites.py names. It needs the extra 'data'.
 """
 
 from __future__ import annotations

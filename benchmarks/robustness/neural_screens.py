@@ -2,7 +2,7 @@
 
 python benchmarks/robustness/neural_screens.py [--cases ring common] [--rounds 1000] [--data FOLDER]
 
-further.md explains the tables. The cases 'cnn' and 'cnn-shards' need MNIST.
+guarantees.md quotes the tables. The cases 'cnn' and 'cnn-shards' need MNIST.
 """
 
 from __future__ import annotations

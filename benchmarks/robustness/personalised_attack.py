@@ -1,4 +1,4 @@
-"""Attacks that are aimed at the last step of --screen auto, for ``personalised.py``."""
+"""Attacks that are aimed at the last step of --screen auto."""
 
 from __future__ import annotations
 

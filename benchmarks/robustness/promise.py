@@ -3,7 +3,11 @@
     python benchmarks/robustness/promise.py [--seed 1] [--scenarios 100] [--fix model=network graph=ring]
 
 Each scenario is run by `auto` with its Byzantine ranks, by the honest ranks among themselves, and by each rank alone.
-The worst scenarios are then repeated on new rows, to tell harm from noise. further.md defines the figures.
+The worst scenarios are then repeated on new rows, to tell harm from noise.
+
+Errors are the squared error, the share of wrong classes or the deviance of the honest ranks, over that of learning
+alone. Cells have the median, the 95th percentile and the worst of single draws. The gain kept is the sum of the gains
+under attack, over that of the honest ranks when each connected group of them runs by itself.
 """
 
 from __future__ import annotations

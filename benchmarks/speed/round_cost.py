@@ -1,6 +1,6 @@
-"""Time of a round: dmtl compared with bare MPI and with DISROPT.
+"""Time of a round: dmtl compared with bare MPI.
 
-    python benchmarks/speed/round_cost.py [--ranks 2 4 8] [--dims 10 1000 100000 1000000] [--disropt PYTHON]
+    python benchmarks/speed/round_cost.py [--ranks 2 4 8] [--dims 10 1000 100000 1000000]
 
 Bare MPI is the minimum for one round of averaging in Python: persistent requests, one product, one copy. dmtl computes
 the same round with its node, checks and states. Both run in one process, in turn and equally often, from the same
@@ -26,10 +26,6 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks import harness
 from benchmarks.harness import alternated, label, line, rounds_for, spread, start_of, timed
-
-WITHOUT_DISROPT = """There is no comparison with DISROPT. For one, install it in an environment of its own:
-    python -m venv disropt-env && disropt-env/bin/pip install -r benchmarks/speed/requirements-disropt.txt
-    python benchmarks/speed/round_cost.py --disropt disropt-env/bin/python"""
 
 
 def target(d: int) -> float:
@@ -127,45 +123,23 @@ def cost_row(cell: dict[str, Any]) -> list[str]:
     ]
 
 
-def peer_row(cell: dict[str, Any]) -> list[str]:
-    """Return one row of the comparison with DISROPT as text."""
-    rates = [[cell["rounds"][side] / seconds for side, seconds in enumerate(pair)] for pair in cell["seconds"]]
-    theirs, ours = (median(column) for column in zip(*rates, strict=True))
-    ratios = [our / their for their, our in rates]
-    return [
-        cell["method"],
-        str(cell["ranks"]),
-        cell["graph"],
-        f"{cell['d']:,}",
-        f"{theirs:,.0f}",
-        f"{ours:,.0f}",
-        spread(ratios, 1),
-    ]
-
-
-def report(cells: list[dict[str, Any]], peers: list[dict[str, Any]], where: str) -> str:
-    """Return both tables as text; ``where`` describes the machine."""
-    parts = [where, ""]
+def report(cells: list[dict[str, Any]], where: str) -> str:
+    """Return the table as text; ``where`` describes the machine."""
     head = ["ranks", "graph", "d", "bare us/round", "dmtl us/round", "dmtl/bare (range)", "target", "met"]
-    parts += [harness.table(head, [cost_row(cell) for cell in cells]), ""]
-    if peers:
-        head = ["method", "ranks", "graph", "d", "DISROPT it/s", "dmtl it/s", "dmtl/DISROPT (range)"]
-        parts.append(harness.table(head, [peer_row(cell) for cell in peers]))
-    else:
-        parts.append(WITHOUT_DISROPT)
-    return "\n".join(parts)
+    return f"{where}\n\n{harness.table(head, [cost_row(cell) for cell in cells])}"
 
 
-def jobs(options: argparse.Namespace, python: str, script: str, dims: list[int]) -> list[dict[str, Any]]:
+def jobs(options: argparse.Namespace) -> list[dict[str, Any]]:
     """Run one MPI job for each number of ranks and graph; two ranks have one graph only."""
+    dims = options.dims
     same = ["--repeats", str(options.repeats), "--seconds", str(options.seconds), "--dims", *map(str, dims)]
     results: list[dict[str, Any]] = []
     for ranks in options.ranks:
         # With large messages and many ranks a measurement takes longer than `seconds`: it has at least five rounds.
         timeout = 60 + 10 * (ranks + options.seconds) * len(dims) * (2 + options.repeats)
         for graph in options.graphs[: 1 if ranks == 2 else None]:
-            harness.say(f"{Path(script).stem}: {ranks} ranks, {label(graph, ranks)} ...")
-            results += harness.job(ranks, python, [script, "--worker", "--graphs", graph, *same], timeout)
+            harness.say(f"{ranks} ranks, {label(graph, ranks)} ...")
+            results += harness.job(ranks, sys.executable, [__file__, "--worker", "--graphs", graph, *same], timeout)
     return results
 
 
@@ -176,7 +150,6 @@ def main() -> None:
     parser.add_argument("--graphs", nargs="+", choices=harness.GRAPHS, default=list(harness.GRAPHS))
     parser.add_argument("--repeats", type=int, default=7)
     parser.add_argument("--seconds", type=float, default=0.2, help="length of one measurement")
-    parser.add_argument("--disropt", metavar="PYTHON", help="interpreter of an environment with DISROPT")
     parser.add_argument("--json", metavar="FILE", help="write all measured times to this file")
     parser.add_argument("--worker", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
@@ -185,16 +158,12 @@ def main() -> None:
     if min(options.ranks) < 2:
         parser.error("--ranks must be at least 2: one rank sends nothing")
     load = harness.load()
-    results = jobs(options, sys.executable, __file__, options.dims)
+    results = jobs(options)
     cells = [cell for cell in results if "facts" not in cell]
     where = harness.machine(results[0]["facts"], load)
-    peers = []
-    if options.disropt:
-        script = str(Path(__file__).with_name("disropt_rounds.py"))
-        peers = jobs(options, options.disropt, script, [d for d in options.dims if d <= 100_000])
-    print(report(cells, peers, where))
+    print(report(cells, where))
     if options.json:
-        text = json.dumps({"machine": where, "round_cost": cells, "disropt": peers}, indent=1)
+        text = json.dumps({"machine": where, "round_cost": cells}, indent=1)
         Path(options.json).write_text(text + "\n", encoding="utf-8")
 
 

@@ -1,6 +1,11 @@
-"""Gossip of 10,000 tasks with a Byzantine fifth, on one and two processes beside its floor.
+"""Gossip of 10,000 tasks with a Byzantine fifth, beside its floor.
 
-It needs Linux and an idle machine, and Open MPI to count bytes. Turns are repeated while they fit into --minutes.
+A time is that of the whole command: its start, the run, the silent twin, evaluations, files and the verdict. The floor,
+gossip_floor.py, plays only the rounds of the run. Processor time and memory are those of the costliest process, and
+the bytes sent are the mean of the processes. All numbers of processes must reach the same verdict.
+
+It needs Linux, and Open MPI to count bytes. Times by the clock need an idle machine, and so do those of several
+processes. Turns are repeated while they fit into --minutes.
 """
 
 from __future__ import annotations
@@ -22,7 +27,6 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import computer, load, parser, say, table
 from benchmarks.speed.scaling_jobs import Run, measure_command
-from benchmarks.speed.scaling_report import format_megabytes
 from dmtl.experiment.placement import by_rows
 from dmtl.network.weights import linked
 from dmtl.results._defence import read_defence
@@ -30,29 +34,6 @@ from dmtl.results._defence import read_defence
 TOPOLOGIES = ("torus", "random-regular:d=6", "barabasi-albert:m=2")
 ATTACKED = "--algorithm laplacian:solver=gradient --byzantine 20% --attack sign-flip --screen trimmed-mean:b=1 --force"
 FLOOR = str(Path(__file__).with_name("gossip_floor.py"))
-PAGE = """# Gossip under attack
-
-```
-python benchmarks/speed/scaling_gossip.py --tasks {tasks} --rounds {rounds}
-```
-
-{machine}.
-
-The job is `dmtl run {attacked}`
-on {tasks:,} synthetic tasks with 21 parameters, for {rounds:,} rounds. Times are by the clock, for the whole command:
-its start, the run, the silent twin, evaluations, files and the verdict. The [floor](gossip_floor.py) plays only the
-rounds of the run, in numpy and mpi4py, with the same graph and placement. Memory is that of the largest process. Bytes
-sent through MPI are the mean of the processes, and include the twin's.
-
-One and two processes run in turns, and times are the median of {turns} for each.
-
-{costs}
-
-A random fifth gives some ranks more Byzantine neighbours than this screen withstands. The script checks that one and
-two processes reach the same verdict.
-
-{verdicts}
-"""
 
 Runs = Mapping[tuple[str, str], Sequence[Run]]
 """By topology and program."""
@@ -81,49 +62,50 @@ def measure_turn(topology: str, tasks: int, rounds: int, counts: Sequence[int]) 
     return runs, [topology, defences[0].verdict, *(f"{error:.3f}" for error in errors)]
 
 
+def format_megabytes(count: float | None) -> str:
+    return "" if count is None else f"{count / 1e6:,.{int(count < 1e7)}f}"
+
+
 def list_costs(runs: Runs) -> Iterator[list[str]]:
     for (topology, program), turns in runs.items():
-        seconds = {count: median(run.clock_seconds for run in turns if run.processes == count) for count in (1, 2)}
-        for count, time in seconds.items():
-            run = next(run for run in turns if run.processes == count)
-            sizes = map(format_megabytes, (run.memory_bytes, run.sent_bytes, run.stored_bytes or None))
-            yield [topology, program, str(count), f"{time:.1f}", f"{seconds[1] / time:.2f}", *sizes]
+        for count in sorted({run.processes for run in turns}):
+            repeats = [run for run in turns if run.processes == count]
+            clock_seconds = median(run.clock_seconds for run in repeats)
+            work_seconds = median(run.work_seconds for run in repeats)
+            first = repeats[0]
+            sizes = map(format_megabytes, (first.memory_bytes, first.sent_bytes, first.stored_bytes or None))
+            yield [topology, program, str(count), f"{clock_seconds:.1f}", f"{work_seconds:.1f}", *sizes]
 
 
 def main() -> None:
     flags = parser(__doc__)
     flags.add_argument("--tasks", type=int, default=10_000)
     flags.add_argument("--rounds", type=int, default=300)
+    flags.add_argument("--topologies", nargs="+", default=TOPOLOGIES)
+    flags.add_argument("--processes", type=int, nargs="+", default=[1, 2])
     flags.add_argument("--minutes", type=float, default=5, help="one turn is measured in any case")
     options = flags.parse_args()
     deadline = monotonic() + 60 * options.minutes
     machine = computer(load())
     # On one machine dmtl spares Open MPI the search for fast networks, and the floor must start as quickly.
     os.environ.setdefault("OMPI_MCA_btl", "^ofi,openib,tcp,uct,usnic")
-    measure_turn(TOPOLOGIES[1], 20, 2, [2])  # The first import of a module is slower.
+    measure_turn(TOPOLOGIES[1], 20, 2, options.processes[-1:])  # The first import of a module is slower.
     runs = defaultdict(list)
     verdicts = {}
     durations: list[float] = []
     while not durations or monotonic() + max(durations) < deadline:
         began = monotonic()
-        for topology in TOPOLOGIES:
-            counts = (2, 1) if len(durations) % 2 else (1, 2)
+        for topology in options.topologies:
+            counts = options.processes[::-1] if len(durations) % 2 else options.processes
             turn, verdicts[topology] = measure_turn(topology, options.tasks, options.rounds, counts)
             for run in turn:
                 runs[topology, run.job].append(run)
                 say(f"{topology}, {run.job} on {run.processes}: {run.clock_seconds} s, {run.work_seconds} s of work")
         durations.append(monotonic() - began)
-    head = ["topology", "program", "processes", "seconds", "speed-up", "memory, MB", "sent, MB", "stored, MB"]
-    page = PAGE.format(
-        tasks=options.tasks,
-        rounds=options.rounds,
-        machine=machine,
-        attacked=ATTACKED,
-        turns=f"{len(durations)} run{'s' * (len(durations) > 1)}",
-        costs=table(head, [*list_costs(runs)]),
-        verdicts=table(["topology", "verdict", "honest test RMSE", "with silent attackers"], [*verdicts.values()]),
-    )
-    print(page)
+    head = ["topology", "program", "processes", "seconds", "processor seconds", "memory, MB", "sent, MB", "stored, MB"]
+    print(f"{machine}. Times are medians. Turns: {len(durations)}.", end="\n\n")
+    print(table(head, [*list_costs(runs)]), end="\n\n")
+    print(table(["topology", "verdict", "honest test RMSE", "with silent attackers"], [*verdicts.values()]))
 
 
 if __name__ == "__main__":

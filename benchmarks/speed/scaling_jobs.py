@@ -1,4 +1,4 @@
-"""The jobs of scaling.py, their tables, and the measurement of one run."""
+"""The time, memory and bytes of one job, for growth.py and scaling_gossip.py."""
 
 from __future__ import annotations
 
@@ -11,10 +11,6 @@ from tempfile import TemporaryDirectory
 from time import monotonic
 from typing import NamedTuple
 
-import numpy as np
-import pyarrow
-from pyarrow import csv, parquet
-
 from benchmarks.harness import mpi_job
 
 CORES = int(os.environ.get("SLURM_NTASKS", 0)) or len(os.sched_getaffinity(0))
@@ -22,7 +18,6 @@ LONGEST = 1800
 """Seconds of one run."""
 TIMED_OUT = 124
 """The exit code of the command ``timeout``."""
-FEATURES = 5
 PROCESS = str(Path(__file__).with_name("scaling_process.py"))
 SLEEP_WHILE_WAITING = {
     "OMPI_MCA_mpi_yield_when_idle": "1",
@@ -33,41 +28,11 @@ SLEEP_WHILE_WAITING = {
 COUNT_MESSAGES = {"OMPI_MCA_pml_monitoring_enable": "1", "OMPI_MCA_pml_monitoring_enable_output": "3"}
 
 
-class Job(NamedTuple):
-    """A command and the size of its table, which together take about 20 s on one core."""
-
-    title: str
-    suffix: str
-    """Of the table; empty for a folder with a file for each task."""
-    tasks: int
-    task_rows: int
-
-    def resize(self, scale: float) -> Job:
-        """Return the job with ``scale`` times the work: more tasks, or else fewer of what it has most of."""
-        if scale < 1 and self.task_rows > self.tasks:
-            return self._replace(task_rows=round(scale * self.task_rows))
-        return self._replace(tasks=round(scale * self.tasks))
-
-    def describe(self) -> str:
-        return f"{self.tasks:,} x {self.task_rows:,} rows"
-
-
-JOBS = {
-    "csv": Job("one CSV file", ".csv", 32, 200_000),
-    "parquet": Job("one Parquet file", ".parquet", 32, 230_000),
-    "files": Job("a file for each site", "", 32, 250_000),
-    "many": Job("small tasks", ".csv", 3000, 50),
-}
-
-
 class Run(NamedTuple):
     """One measurement. Work, memory and reading are those of the process that has most of each."""
 
     job: str
-    description: str
-    tasks: int
     processes: int
-    has_own_cores: bool
     clock_seconds: float
     work_seconds: float
     memory_bytes: float
@@ -75,52 +40,6 @@ class Run(NamedTuple):
     sent_bytes: float | None
     """The mean of the processes; None if the MPI library does not count them."""
     stored_bytes: float
-    table_bytes: float
-    size: float = 1.0
-    """Its share of the tasks of the whole job."""
-    machine: str = ""
-
-    @property
-    def seconds(self) -> float:
-        return self.clock_seconds if self.has_own_cores else self.work_seconds
-
-    def compare_with(self, alone: Run) -> float:
-        """Return the time of one process divided by that of this run, both measured in the same way."""
-        return (alone.clock_seconds if self.has_own_cores else alone.work_seconds) / self.seconds
-
-
-def write_table(job: Job, folder: Path) -> Path:
-    """Draw rows with a random intercept and one random slope, unless the folder has them already."""
-    path = folder / f"{job.tasks}x{job.task_rows}{job.suffix}"
-    if path.exists():
-        return path
-    rng = np.random.default_rng(0)
-    task = np.arange(job.tasks).repeat(job.task_rows)
-    if job.suffix:
-        rng.shuffle(task)
-    x = rng.normal(size=(FEATURES, len(task))).round(5)
-    y = np.linspace(0.5, -0.5, FEATURES) @ x + rng.normal(size=len(task))
-    y += rng.normal(0, 0.7, job.tasks)[task] + rng.normal(0, 0.3, job.tasks)[task] * x[0]
-    names = pyarrow.array([f"site{number}" for number in range(job.tasks)], pyarrow.large_string())
-    rows = pyarrow.table({f"x{number}": column for number, column in enumerate(x)} | {"y": y.round(5)})
-    if job.suffix == ".parquet":
-        parquet.write_table(rows.add_column(0, "task", names.take(task)), path, row_group_size=2**16)
-    elif job.suffix:
-        csv.write_csv(rows.add_column(0, "task", names.take(task)), path)
-    else:
-        path.mkdir()
-        for number, name in enumerate(names):
-            csv.write_csv(rows.slice(number * job.task_rows, job.task_rows), path / f"{name}.csv")
-    os.sync()  # Otherwise the first run would share the machine with the writing.
-    return path
-
-
-def measure(name: str, job: Job, processes: int, folder: Path, deadline: float) -> Run | None:
-    """Run a fit; return None if it has not ended by the deadline."""
-    table = write_table(job, folder)
-    with TemporaryDirectory(dir=folder) as out:
-        run = measure_command(name, ["fit", str(table), "--target", "y", "--out", out], processes, Path(out), deadline)
-    return run and run._replace(description=job.describe(), tasks=job.tasks, table_bytes=count_stored_bytes(table))
 
 
 def measure_command(name: str, given: list[str], processes: int, out: Path, deadline: float) -> Run | None:
@@ -149,17 +68,13 @@ def measure_command(name: str, given: list[str], processes: int, out: Path, dead
         persistent_bytes = sum(usage[-1] for usage in usages)
         return Run(
             job=name,
-            description="",
-            tasks=0,
             processes=processes,
-            has_own_cores=processes <= CORES,
             clock_seconds=round(clock_seconds, 2),
             work_seconds=round(work_seconds, 2),
             memory_bytes=memory_bytes,
             read_bytes=read_bytes,
             sent_bytes=(monitored_bytes + persistent_bytes) // processes if monitored_bytes else None,
             stored_bytes=count_stored_bytes(out),
-            table_bytes=0,
         )
 
 

@@ -24,6 +24,7 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 from time import process_time
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
@@ -33,8 +34,8 @@ from threadpoolctl import threadpool_limits
 
 import dmtl
 from benchmarks import harness
-from benchmarks.accuracy.protocols import SETS, SITTING, read_arrays
 from dmtl.cli.main import cli
+from dmtl.experiment.registry import find
 from dmtl.runtime.runner import Runner
 
 PARTS = ("peer", "growth", "commands")
@@ -47,6 +48,17 @@ RUNS = (("HAR", "empirical-bayes", ""), ("HAR", "auto", ""), ("WISDM", "auto", "
 FEATURES = (500, 4000)
 GROWTH_ROWS = 85
 GROWTH_RANKS = 7
+HAR_FILE = "har/har_features561.npz"
+"""Data set 240 of the UCI repository, as the arrays X, y (activities counted from 0) and task (people)."""
+SITTING = 3
+
+
+def read_arrays(source: str, folder: Path | None) -> Any:
+    """Return the arrays X, y and task of a file in the folder, or of a named set."""
+    if source.endswith(".npz"):
+        return np.load(folder / source)
+    pool = find("data", source)().load(0, 0)
+    return {"X": pool.x, "y": pool.y, "task": pool.task}
 
 
 def write_rows(name: str, source: str, folder: Path | None, path: Path) -> list[int]:
@@ -155,7 +167,7 @@ def main() -> None:
     sources = {}
     if {"peer", "commands"} & set(arguments.parts):
         harness.require_data(parser, arguments)
-        sources["HAR"] = SETS["har"].source
+        sources["HAR"] = HAR_FILE
     if "peer" in arguments.parts:
         sources["WISDM"] = arguments.wisdm
     os.environ.update(harness.ONE_THREAD)

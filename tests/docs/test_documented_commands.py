@@ -24,7 +24,6 @@ from tests.support.pages import ROOT, blocks
 TEXTS = {
     path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"))
 }
-TEXTS["compression"] = (ROOT / "benchmarks/further.md").read_text("utf-8").split("## Compression")[1].split("\n#")[0]
 ELSEWHERE = {
     "run --data exam --ranks 4": "65 tasks on four processes: tests/mpi/test_groups.py",
     "--transport async": "tests/mpi/test_async_run.py",

@@ -26,13 +26,10 @@ SHORT = {
     "figures/demonstration": "--seeds 1",
     "robustness/promise": "--scenarios 2 --worst 1 --repeats 2 --jobs 1 --fix model=narrow",
     "speed/costs": "--rounds 50 --blocks Laplacian",
-    "speed/own_loop": "--ranks 3 --sizes 1000",
     "speed/own_loop_memory": "--numbers 1000000 --screens average",
     "speed/round_cost": "--ranks 2 --dims 10 --repeats 1 --seconds 0.01",
 }
 """script -> options that take the place of the page's and end it early"""
-APART = ("accuracy/convert",)
-"""scripts with a test of their own"""
 
 
 def printed(script, arguments, folder):
@@ -55,7 +52,7 @@ def rows(text):
 
 
 def test_every_script_that_is_run_here_has_its_table():
-    assert set(SECTIONS) >= {*WHOLE, *SHORT, *APART}
+    assert set(SECTIONS) >= {*WHOLE, *SHORT}
 
 
 @pytest.mark.parametrize("script", WHOLE)
