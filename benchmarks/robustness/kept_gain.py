@@ -18,7 +18,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import ONE_THREAD, parser
 from benchmarks.robustness.server import Server
-from dmtl.algorithms._auto.alone import learn_alone
+from dmtl.algorithms._alone import learn_alone
 from dmtl.data._published import is_fetched
 from dmtl.study.board import NONE, Board, Errors
 from dmtl.study.kept import ALONE, BLIND, BOARD_SEEDS, CENTRAL, KEPT, built, error_of, measured

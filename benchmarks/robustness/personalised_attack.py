@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from dmtl.algorithms._auto.alone import fit_once
+from dmtl.algorithms._alone import fit_once
 from dmtl.algorithms.wrappers._personalised.nearest_step import compute_echo_limit, compute_misfits
 from dmtl.algorithms.wrappers._personalised.own_rows import OwnRows
 from dmtl.attacks import Lure
