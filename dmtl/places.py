@@ -1,4 +1,4 @@
-"""Runs the user's code at a place, ``FILE.py:NAME`` or ``package.module:NAME``, for every folder that needs some."""
+"""Load the user's code from an import path, ``FILE.py:NAME`` or ``package.module:NAME``, for all parts of dmtl."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ _CHECKS: list[Callable[[str], None]] = []
 
 @contextmanager
 def checked(check: Callable[[str], None]) -> Iterator[None]:
-    """Call ``check`` with the place of all code that would be run; it raises an error to prevent that."""
+    """Within a ``with`` block, call ``check`` with the import path of any user code before that code is run.
+
+    ``check`` prevents the import by raising an error.
+    """
     _CHECKS.append(check)
     try:
         yield
@@ -31,51 +34,59 @@ def checked(check: Callable[[str], None]) -> Iterator[None]:
 
 
 def run_checks(import_path: str) -> None:
-    """Call the checks of ``checked``, also for code that another process is going to run."""
+    """Call the checks that ``checked`` has installed on an import path, even if another process will run the code."""
     for check in tuple(_CHECKS):
         check(import_path)
 
 
-def named(import_path: str, what: str) -> Any:
-    """Return the object at a path; ``what`` it is for opens the error message if it is not there.
+def named(import_path: str, purpose: str) -> Any:
+    """Import and return the object at an import path. ``purpose`` describes the object in error messages.
 
     All code of the user is run from here, after the checks of ``checked``.
     """
-    module, _, name = import_path.rpartition(":")
-    if not module or not name.isidentifier():
-        raise ConfigError(f"{what} is {import_path!r}. Write FILE.py:NAME or package.module:NAME.")
+    location, _, name = import_path.rpartition(":")
+    if not location or not name.isidentifier():
+        raise ConfigError(f"{purpose} is {import_path!r}. Write FILE.py:NAME or package.module:NAME.")
     run_checks(import_path)
     restore()
-    loaded = _file(str(Path(module).resolve()), module) if module.endswith(".py") else _module(module)
-    if not hasattr(loaded, name):
-        defined = [key for key, value in vars(loaded).items() if getattr(value, "__module__", "") == loaded.__name__]
-        raise unknown(f"name in {module}, of {what}:", name, defined)
-    return getattr(loaded, name)
+    module = _file(str(Path(location).resolve()), location) if location.endswith(".py") else _module(location)
+    if not hasattr(module, name):
+        defined_names = [
+            key for key, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__
+        ]
+        raise unknown(f"name in {location}, of {purpose}:", name, defined_names)
+    return getattr(module, name)
 
 
 @cache
-def _file(path: str, given: str) -> ModuleType:
-    """Run a file as a module that is named as it was given, so that a run folder names the classes the same way."""
+def _file(path: str, user_path: str) -> ModuleType:
+    """Run the file at the absolute ``path`` as a module, and return that module.
+
+    The module's name is the path as the user wrote it, so that a run folder names its classes in the same way.
+    """
     if not Path(path).is_file():
-        raise ConfigError(f"there is no file {given!r}. Give its path relative to this folder, or an absolute one.")
-    spec = spec_from_file_location(given, path)
+        raise ConfigError(f"there is no file {user_path!r}. Give its path relative to this folder, or an absolute one.")
+    spec = spec_from_file_location(user_path, path)
     if spec is None or spec.loader is None:
-        raise ConfigError(f"{given!r} is no file of Python.")
+        raise ConfigError(f"{user_path!r} is no file of Python.")
     _search(str(Path(path).parent))
-    module = sys.modules[given] = module_from_spec(spec)
+    module = sys.modules[user_path] = module_from_spec(spec)
     try:
         spec.loader.exec_module(module)
-    except Exception as error:  # the user's code may raise anything
-        del sys.modules[given]
-        raise ConfigError(f"{given!r} cannot be run: {type(error).__name__}: {error}{_line(error, path)}.") from error
+    except Exception as error:  # The user's code may raise anything.
+        del sys.modules[user_path]
+        raise ConfigError(
+            f"{user_path!r} cannot be run: {type(error).__name__}: {error}{_line(error, path)}."
+        ) from error
     return module
 
 
 def _module(name: str) -> ModuleType:
+    """Import a module by name, also from the current folder. Raises ConfigError if that fails."""
     _search(str(Path.cwd()))
     try:
         return import_module(name)
-    except Exception as error:  # as above
+    except Exception as error:  # The user's code may raise anything.
         raise ConfigError(f"module {name!r} cannot be imported: {type(error).__name__}: {error}.") from error
 
 
@@ -86,7 +97,7 @@ def _search(folder: str) -> None:
 
 
 def _line(error: Exception, path: str) -> str:
-    """Return the last line of the file that an error went through, for a message."""
+    """Return ', in line N' for the traceback's last frame in the file at ``path``, or else an empty string."""
     line, trace = 0, error.__traceback__
     while trace is not None:
         line = trace.tb_lineno if trace.tb_frame.f_code.co_filename == path else line

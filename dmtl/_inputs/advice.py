@@ -1,14 +1,14 @@
-"""Advice as data: a message names a setting and a value, and each entry point spells them in its own terms.
+"""Advice as data: a message names a setting and a value, and each entry point formats them in its own syntax.
 
 Theory of operation
 -------------------
 The same table is read for ``dmtl run --data t.csv,text=code``, ``dmtl fit --categories code`` and
-``dmtl.fit(categories="code")``. The code that finds a fault does not know who has called it. It asks ``advise`` for the
-words, and the entry point has said beforehand, by ``entry_point`` and ``command_line``, which terms its user has.
+``dmtl.fit(categories="code")``. The code that finds a fault does not know its entry point. It gets the wording from
+``advise``, and the entry point has chosen the syntax beforehand, by ``entry_point`` and ``command_line``.
 
-So a message is right from the start, and may be quoted, sent to other ranks or logged as any other text. Where it is
-put together with ``+`` it also keeps its advice as data. A note can then be stored by one entry point and spelt by
-another, and an error has the attribute ``advice``.
+A message is therefore correct as soon as it is created, and may be quoted, sent to other ranks or logged like any other
+text. If it is concatenated with ``+``, it also keeps its advice as data. A note can then be stored by one entry point
+and formatted by another, and an error has the attribute ``advice``.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ __all__ = [
 T = TypeVar("T")
 
 Entry = Literal["run", "fit", "frame"]
-"""run: tables are described by the settings of ``--data``; fit: by arguments; frame: a frame is given as it is."""
+"""An entry point. 'run' describes a table by settings of ``--data``, 'fit' by arguments, and 'frame' gets a frame."""
 Value = str | bool | int | float | tuple[str, ...] | None
 
 FIT_TABLE_OPTIONS = ("gaps", "separator", "decimal", "encoding", "header", "sheet", "classes", "min_count")
@@ -51,7 +51,7 @@ _FIT_NAMES = {
 }
 _LOSSES = {"numbers": "least-squares", "classes": "softmax"}
 _COUNTS = ("classes", "min_count")
-"""Their values are never quoted, even where a letter stands for the number."""
+"""The settings whose values are counts. They are never quoted, even where a letter stands for the number."""
 
 _entry = ContextVar[Entry]("entry", default="run")
 _on_command_line = ContextVar("on_command_line", default=False)
@@ -61,9 +61,9 @@ class Advice(NamedTuple):
     """A setting that a message proposes."""
 
     setting: str
-    """Its name as ``--set`` takes it, such as ``data.drop`` or ``calibration``."""
+    """The setting's name as ``--set`` takes it, such as ``data.drop`` or ``calibration``."""
     value: Value = None
-    """A tuple is a list of columns or cells, True is a flag, and None leaves the value to the user."""
+    """The proposed value. A tuple lists columns or cells, True is a flag, and None leaves the value to the user."""
 
 
 StoredText = str | tuple[str | Advice, ...]
@@ -71,7 +71,7 @@ StoredText = str | tuple[str | Advice, ...]
 
 
 class _Advising(str):
-    """A text in the terms of the present entry point, which knows the parts that it was made of."""
+    """A text in the syntax of the current entry point, which also keeps the strings and advice that it consists of."""
 
     __slots__ = ("parts",)
     parts: tuple[str | Advice, ...]
@@ -88,22 +88,22 @@ class _Advising(str):
 
 
 def advise(setting: str, value: Value = None, phrase: str = "{}") -> str:
-    """Return the ``phrase`` with a setting in place of ``{}``; empty if the entry point has no such setting."""
+    """Return ``phrase`` with a setting in place of ``{}``, or an empty string if the entry point lacks the setting."""
     advice = Advice(setting, value)
     entry = _entry.get()
     if (entry == "fit" and setting in NOT_FOR_FIT) or (entry == "frame" and setting.startswith("data.")):
         return ""
-    before, _, after = phrase.partition("{}")
-    return _compose(f"{before}{_spell_advice(advice)}{after}", (before, advice, after))
+    prefix, _, suffix = phrase.partition("{}")
+    return _compose(f"{prefix}{_spell_advice(advice)}{suffix}", (prefix, advice, suffix))
 
 
 def store(text: str) -> StoredText:
-    """Return a message without the terms of any entry point."""
+    """Return a message in a form that can be stored, which does not depend on the entry point."""
     return tuple(filter(None, text.parts)) if isinstance(text, _Advising) else text
 
 
 def spell(text: StoredText) -> str:
-    """Return a stored message in the terms of the present entry point."""
+    """Return a stored message in the syntax of the current entry point."""
     if isinstance(text, str):
         return text
     return "".join(part if isinstance(part, str) else _spell_advice(part) for part in text)
@@ -111,18 +111,18 @@ def spell(text: StoredText) -> str:
 
 @contextmanager
 def entry_point(entry: Entry) -> Iterator[None]:
-    """Give advice in the terms of this entry point, in a block or a decorated function."""
+    """Format advice in the syntax of this entry point, within a ``with`` block or a decorated function."""
     yield from _hold(_entry, entry)
 
 
 @contextmanager
 def command_line() -> Iterator[None]:
-    """Give advice as flags in a block, and not as keywords."""
+    """Format advice as command-line flags instead of Python keywords, within a ``with`` block."""
     yield from _hold(_on_command_line, True)
 
 
 def join_names(names: Sequence[str]) -> str:
-    """Return names as one setting, which ``name_list`` takes apart."""
+    """Join names with ``+`` into the value of one setting. ``name_list`` splits that value again."""
     return "+".join(f"[{name}]" if "+" in name else name for name in names)
 
 
@@ -135,9 +135,9 @@ def _hold(variable: ContextVar[T], value: T) -> Iterator[None]:
 
 
 def _compose(text: str, parts: tuple[str | Advice, ...]) -> str:
-    composed = _Advising(text)
-    composed.parts = parts
-    return composed
+    message = _Advising(text)
+    message.parts = parts
+    return message
 
 
 def _parts_of(text: str) -> tuple[str | Advice, ...]:
@@ -145,6 +145,7 @@ def _parts_of(text: str) -> tuple[str | Advice, ...]:
 
 
 def _spell_advice(advice: Advice) -> str:
+    """Return a proposed setting in the syntax of the current entry point."""
     section, _, name = advice.setting.rpartition(".")
     value = advice.value
     if section and _entry.get() != "fit":
@@ -159,8 +160,8 @@ def _spell_advice(advice: Advice) -> str:
     elif section:
         name = _FIT_NAMES[name]
     # Experiments are described by the options of ``dmtl run`` in Python too.
-    as_flag = _on_command_line.get() or _entry.get() == "run"
-    return visible(_spell_flag(name, value) if as_flag else _spell_keyword(name, value))
+    is_flag = _on_command_line.get() or _entry.get() == "run"
+    return visible(_spell_flag(name, value) if is_flag else _spell_keyword(name, value))
 
 
 def _spell_setting(name: str, value: Value) -> str:
@@ -175,7 +176,7 @@ def _spell_flag(name: str, value: Value) -> str:
     if value is None or value is True:
         return flag
     if isinstance(value, tuple):  # The flags of fit also take a comma between names.
-        value = "+".join(f"[{one}]" if "+" in one or "," in one else one for one in value)
+        value = "+".join(f"[{item}]" if "+" in item or "," in item else item for item in value)
     return f"{flag} {shlex.quote(str(value))}"
 
 

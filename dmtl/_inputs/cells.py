@@ -1,4 +1,4 @@
-"""What the text of one cell can be, whatever the other cells are."""
+"""Classify and parse the text of one cell of a table, independently of the other cells."""
 
 from __future__ import annotations
 
@@ -9,28 +9,28 @@ __all__ = ["GAPS", "MARKED", "NUMBERS", "Kind", "is_date", "is_quantity", "kind_
 
 
 class Kind(IntEnum):
-    """The readings that a cell allows."""
+    """The kind of value that the text of a cell can stand for."""
 
     EMPTY = 0
     GAP = 1
-    """no value, such as N/A"""
+    """A missing value, such as N/A."""
     GAP_OR_NAME = 2
-    """no value among numbers, and a name among texts: Namibia is NA, and a symptom may be None"""
+    """A missing value in a column of numbers, but a name in a column of text: NA is Namibia, and None a symptom."""
     WHOLE = 3
     PADDED = 4
-    """a whole number with zeros before it, as codes have"""
+    """An integer with leading zeros, as is common in codes."""
     POINT = 5
-    """a number only if the decimal mark is a point"""
+    """A number only if the decimal mark is a point."""
     COMMA = 6
-    """a number only if it is a comma"""
+    """A number only if the decimal mark is a comma."""
     EITHER = 7
-    """another number with each mark: 1,234"""
+    """A number whose value depends on the decimal mark, such as 1,234."""
     NUMBER = 8
-    """any other number: 1e3, 1 234, inf"""
+    """Any other number, such as 1e3, 1 234 or inf."""
     TRUTH = 9
     TEXT = 10
     ERROR = 11
-    """what a spreadsheet shows for a formula that has failed"""
+    """The error code that a spreadsheet shows for a failed formula."""
 
 
 GAPS = (Kind.EMPTY, Kind.GAP, Kind.GAP_OR_NAME)
@@ -45,13 +45,14 @@ _WORDS = {
     **dict.fromkeys(("true", "True", "TRUE", "false", "False", "FALSE"), Kind.TRUTH),
 }
 _ASCII = {0xFF01 + offset: 0x21 + offset for offset in range(0x19)} | {0x2212: "-", 0x2013: "-", 0x2019: "'"}
-"""digits and signs of full width, and those of typesetters"""
+"""The translation of full-width digits and signs, and of typographic signs, into ASCII."""
 
 
 def _pattern(decimal: str, thousands: str) -> re.Pattern[str]:
-    groups = rf"[1-9]\d{{0,2}}(?:[{thousands}]\d{{3}})+|[1-9]\d?(?:[{thousands}]\d\d)+[{thousands}]\d{{3}}"
-    whole = rf"\d+|{groups}|[1-9]\d{{0,2}}(?:[ ']\d{{3}})+"
-    return re.compile(rf"[+-]?(?:(?:{whole})(?:[{decimal}]\d*)?|[{decimal}]\d+)(?:[eE][+-]?\d+)?", re.ASCII)
+    """Return the regular expression for a number with this decimal mark and this thousands separator."""
+    digit_groups = rf"[1-9]\d{{0,2}}(?:[{thousands}]\d{{3}})+|[1-9]\d?(?:[{thousands}]\d\d)+[{thousands}]\d{{3}}"
+    integer_part = rf"\d+|{digit_groups}|[1-9]\d{{0,2}}(?:[ ']\d{{3}})+"
+    return re.compile(rf"[+-]?(?:(?:{integer_part})(?:[{decimal}]\d*)?|[{decimal}]\d+)(?:[eE][+-]?\d+)?", re.ASCII)
 
 
 _POINT, _COMMA = _pattern(".", ","), _pattern(",", ".")
@@ -62,36 +63,39 @@ _QUANTITY = re.compile(r"[(<>=~≤≥+-]*[$€£¥₹]? ?[+-]?\d[\d.,' ]*([^\d\s
 
 
 def _usual(text: str) -> str:
-    """Return a number with the usual digits, and its sign in front."""
+    """Return the text of a number with ASCII digits, and with a minus sign in front for ``(1.5)`` or ``1.5-``."""
     text = text if text.isascii() else text.translate(_ASCII)
-    negative = _NEGATIVE.fullmatch(text) if text[-1:] in ")-" else None
-    return f"-{negative[1] or negative[2]}" if negative else text
+    negative_match = _NEGATIVE.fullmatch(text) if text[-1:] in ")-" else None
+    return f"-{negative_match[1] or negative_match[2]}" if negative_match else text
 
 
 def kind_of(text: str) -> Kind:
-    """Return the readings that a cell allows; it has no blanks around it."""
+    """Return the kind of a cell, whose text must have no surrounding blanks."""
     if text in _WORDS:
         return _WORDS[text]
     text = _usual(text)
     if text.isascii() and text[text[0] in "+-" :].isdigit():
         return Kind.PADDED if text[0] == "0" and text[1:] else Kind.WHOLE
-    point, comma = _POINT.fullmatch(text), _COMMA.fullmatch(text)
-    if point and comma:
-        marked = "." in text or "," in text
-        return Kind.NUMBER if not marked else Kind.POINT if "e" in text.lower() and "." in text else Kind.EITHER
-    if point or comma:
-        return Kind.POINT if point else Kind.COMMA
+    point_match, comma_match = _POINT.fullmatch(text), _COMMA.fullmatch(text)
+    if point_match and comma_match:
+        has_mark = "." in text or "," in text
+        return Kind.NUMBER if not has_mark else Kind.POINT if "e" in text.lower() and "." in text else Kind.EITHER
+    if point_match or comma_match:
+        return Kind.POINT if point_match else Kind.COMMA
     return Kind.NUMBER if _INFINITE.fullmatch(text) else Kind.ERROR if _ERROR.fullmatch(text) else Kind.TEXT
 
 
-def plain(text: str, kind: int, mark: str) -> str:
-    """Return a cell as programs write numbers, nan if it is none; ``mark`` is the decimal mark of ``Kind.EITHER``."""
+def plain(text: str, kind: int, decimal_mark: str) -> str:
+    """Return a cell as text that ``float`` can parse, which is 'nan' if the cell is no number or truth value.
+
+    ``decimal_mark`` decides how a cell of ``Kind.EITHER`` is read.
+    """
     if kind == Kind.TRUTH:
         return "1" if text.lower() == "true" else "0"
     if kind not in NUMBERS:
         return "nan"
     text = _usual(text).replace(" ", "").replace("'", "")
-    if kind == Kind.COMMA or (kind == Kind.EITHER and mark == ","):
+    if kind == Kind.COMMA or (kind == Kind.EITHER and decimal_mark == ","):
         return text.replace(".", "").replace(",", ".")
     return text.replace(",", "")
 

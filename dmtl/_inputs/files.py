@@ -1,6 +1,6 @@
-"""Opens files that somebody else may have made: a pipe would wait for ever, and a sparse file has no end.
+"""Open untrusted files safely. Reading a pipe could block for ever, and a sparse file can be practically endless.
 
-Each limit of such a file lies far above ordinary use, and an environment variable raises it.
+Each ``Limit`` on such a file lies far above ordinary use, and an environment variable raises it.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ __all__ = [
 ]
 
 LARGEST = 2**33
-"""bytes of a file that is read in parts"""
+"""The largest size of a file that is read in parts, in bytes."""
 HOLLOW = 1000 * 512
-"""bytes of a file per block on the disk above which nothing was ever written to most of it"""
+"""A file with more bytes than this per allocated disk block is sparse: most of it was never written."""
 LARGEST_TEXT = 2**28
-"""bytes of a text that is read as a whole"""
+"""The largest size of a text that is read as a whole, in bytes."""
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark is the beginning of this one
+    (codecs.BOM_UTF32_LE, "utf-32"),  # This must precede UTF-16, whose mark is a prefix of this one.
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
@@ -52,16 +52,16 @@ _NO_BRACKET = re.compile(r"""(?:"(?:[^"\\\n]++|\\.)*+"|'[^'\n]*+'|#[^\n]*+|[^][{
 
 
 class Limit(NamedTuple):
-    """The largest value of something in a file."""
+    """An upper limit on some quantity in a file. The environment variable ``variable`` overrides its ``default``."""
 
     variable: str
     default: int
     what: str
-    """what is counted, in the plural"""
+    """The name of the things that are counted, in the plural."""
 
     @property
     def most(self) -> int:
-        """The limit in force."""
+        """The limit in force, which is the value of the environment variable or else the default."""
         text = os.environ.get(self.variable, "")
         try:
             return int(float(text)) if text else self.default
@@ -69,7 +69,7 @@ class Limit(NamedTuple):
             raise ConfigError(f"{self.variable} is {text!r}. Give a number, such as {self.default}.") from None
 
     def check(self, source: object, count: int) -> None:
-        """Raise ConfigError if the file at ``source`` has a larger ``count``."""
+        """Raise ConfigError if ``count`` exceeds the limit. ``source`` names the file in the message."""
         if count > self.most:
             raise ConfigError(
                 f"{str(source)!r} is beyond the limit of {self.most:,} {self.what}: it has {count:,} or more. "
@@ -88,34 +88,37 @@ NESTING = Limit("DMTL_MAX_NESTING", 100, "levels of nesting")
 LIMITS = (BYTES, TEXT, UNPACKED, COLUMNS, FEATURES, CELL, NODES, NESTING)
 
 SMALL = 10**6
-"""bytes that a smaller file counts as, when it is unpacked"""
+"""A smaller file counts as having this many bytes when its compression ratio is checked."""
 
 
-def check_unpacked(source: object, packed: int, unpacked: int) -> None:
-    """Raise ConfigError if so many ``packed`` bytes of a file stand for too many ``unpacked`` ones."""
-    UNPACKED.check(source, -(-unpacked // max(packed, SMALL)))
-    BYTES.check(source, unpacked)
+def check_unpacked(source: object, packed_bytes: int, unpacked_bytes: int) -> None:
+    """Raise ConfigError if a compressed file has too high a compression ratio, or is too large once unpacked."""
+    UNPACKED.check(source, -(-unpacked_bytes // max(packed_bytes, SMALL)))
+    BYTES.check(source, unpacked_bytes)
 
 
-def open_regular(path: str | Path, most: int = LARGEST) -> IO[bytes]:
-    """Open a regular file to read it; raise OSError for a pipe, a device or a folder, and beyond ``most`` bytes."""
-    handle = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)  # a pipe without a writer would block
+def open_regular(path: str | Path, max_bytes: int = LARGEST) -> IO[bytes]:
+    """Open a regular file for reading.
+
+    Raises OSError for a pipe, a device, a folder, a huge sparse file, or a file of more than ``max_bytes`` bytes.
+    """
+    handle = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)  # A pipe without a writer would block.
     status = os.fstat(handle)
-    why = ""
+    problem = ""
     if not stat.S_ISREG(status.st_mode):
-        why = "it is no regular file"
-    elif status.st_size > most:
-        why = f"it has more than {most} bytes"
+        problem = "it is no regular file"
+    elif status.st_size > max_bytes:
+        problem = f"it has more than {max_bytes} bytes"
     elif status.st_size > LARGEST_TEXT and status.st_size > HOLLOW * status.st_blocks:
-        why = "nearly all of it is a hole"
-    if why:
+        problem = "nearly all of it is a hole"
+    if problem:
         os.close(handle)
-        raise OSError(why)
+        raise OSError(problem)
     return open(handle, "rb")
 
 
 def open_to_write(path: Path, append: bool) -> IO[bytes]:
-    """Open a regular file to write it, at its end or anew; raise OSError for a link, a pipe, a device and a folder."""
+    """Open a regular file for appending or overwriting. Raises OSError for a link, a pipe, a device or a folder."""
     mode = os.O_APPEND if append else os.O_TRUNC
     handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC | mode, 0o666)
     if not stat.S_ISREG(os.fstat(handle).st_mode):
@@ -124,48 +127,48 @@ def open_to_write(path: Path, append: bool) -> IO[bytes]:
     return open(handle, "r+b")
 
 
-def read_regular(path: str | Path, most: int = LARGEST_TEXT) -> bytes:
-    """Return the content of a regular file; raise OSError as ``open_regular`` does."""
-    with open_regular(path, most) as file:
-        return file.read(most)
+def read_regular(path: str | Path, max_bytes: int = LARGEST_TEXT) -> bytes:
+    """Return the content of a regular file. Raises OSError as ``open_regular`` does."""
+    with open_regular(path, max_bytes) as file:
+        return file.read(max_bytes)
 
 
 def read_input(path: str | Path) -> str:
-    """Return the text of settings that the user has named, which may be a pipe that a program is writing into.
+    """Return the text of a settings file that the user has named. It may be a pipe into which a program writes.
 
     Raises OSError for a folder, UnicodeDecodeError, or ConfigError beyond a limit.
     """
-    handle = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)  # without a writer it is empty
+    handle = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)  # A pipe without a writer is read as empty.
     os.set_blocking(handle, True)
     with open(handle, "rb") as file:
         TEXT.check(path, os.fstat(handle).st_size)
         content = file.read(TEXT.most + 1)
     TEXT.check(path, len(content))
-    text = re.sub(r"(?m)^```\w*\s*$", "", decoded(content))  # as copied from a manual
+    text = re.sub(r"(?m)^```\w*\s*$", "", decoded(content))  # Drop code fences copied from a manual.
     text = re.sub(r"(?m)^[^\n\"'=]*=?\s*", lambda key: key[0].replace("\xa0", " "), text)  # as from a web page
     check_nesting(path, text)
     return text
 
 
-def read_text(path: str | Path, most: int = LARGEST_TEXT) -> str:
-    """Return a regular file as text; raise OSError as ``open_regular`` does, or UnicodeDecodeError."""
-    return decoded(read_regular(path, most))
+def read_text(path: str | Path, max_bytes: int = LARGEST_TEXT) -> str:
+    """Return the text of a regular file. Raises OSError as ``open_regular`` does, or UnicodeDecodeError."""
+    return decoded(read_regular(path, max_bytes))
 
 
-def encoding_of(start: bytes, otherwise: str = "utf-8") -> str:
-    """Return the encoding that the byte order mark at the ``start`` of a file names."""
-    return next((name for mark, name in _MARKS if start.startswith(mark)), otherwise)
+def encoding_of(first_bytes: bytes, default: str = "utf-8") -> str:
+    """Return the encoding that a byte order mark in a file's ``first_bytes`` names, or else ``default``."""
+    return next((name for mark, name in _MARKS if first_bytes.startswith(mark)), default)
 
 
 def decoded(content: bytes) -> str:
-    """Return text in UTF-8 or with a byte order mark, with the line ends of Unix; raise UnicodeDecodeError."""
+    """Decode bytes as UTF-8 or by their byte order mark, with Unix line endings. May raise UnicodeDecodeError."""
     return content.decode(encoding_of(content)).replace("\r\n", "\n").replace("\r", "\n")
 
 
 def check_nesting(source: object, text: str) -> None:
     """Raise ConfigError if the brackets of JSON, TOML or GML are nested too deeply for a recursive parser."""
-    depth, most = 0, NESTING.most
+    depth, max_depth = 0, NESTING.most
     for bracket in _NO_BRACKET.sub("", text):
         depth += 1 if bracket in "[{" else -1
-        if depth > most:
+        if depth > max_depth:
             NESTING.check(source, depth)

@@ -1,4 +1,4 @@
-"""The kinds of the sentences on which code decides, so that their words are free to change."""
+"""Tags for the warnings and errors on which code branches, so that their wording is free to change."""
 
 from __future__ import annotations
 
@@ -9,15 +9,20 @@ __all__ = ["BEYOND_GUARANTEE", "Kind", "find_kind", "mark"]
 
 
 class Kind(enum.StrEnum):
-    """What a sentence reports. The values are stored beside it."""
+    """The kind of event that a sentence reports. The value is stored beside the sentence."""
 
     OTHER = ""
     DIVERGED = "diverged"
     NEEDS_FORCE = "needs-force"
+    """The run is refused unless the user adds ``--force``."""
     FORCED = "forced"
+    """The run takes place only because of ``--force``."""
     UNBOUNDED = "unbounded"
+    """The run is beyond the guarantee of its defence."""
     VOID_BOUND = "void-bound"
+    """The bound of the defence is so wide that it is vacuous."""
     POWERLESS = "powerless"
+    """The attack cannot affect this method."""
     DEGENERATE = "degenerate"
     """A torus or a grid has become a ring or a path."""
     UNASKED = "unasked"
@@ -25,9 +30,11 @@ class Kind(enum.StrEnum):
     UNFINISHED = "unfinished"
     """The run ends before the rounds that its method has planned."""
     DIED = "died"
+    """A rank has died."""
     LEFT = "left"
+    """A rank has left the run."""
     SILENCE = "silence"
-    """One end of an edge has waited in vain for the other, which may well be alive."""
+    """One end of an edge has timed out waiting for the other, which may well be alive."""
 
 
 BEYOND_GUARANTEE = frozenset({Kind.FORCED, Kind.UNBOUNDED, Kind.VOID_BOUND, Kind.UNASKED})
@@ -46,22 +53,24 @@ _RELEASED_WORDS = {
     Kind.LEFT: "has left",
     Kind.SILENCE: "did not answer|has given up the edge",
 }
-"""How to recognise a sentence that an earlier release has stored, or that a job has printed."""
+"""The patterns that recognise an untagged sentence, which an earlier release has stored or a job has printed."""
 
 
 class _Marked(str):
+    """A sentence that is tagged with its kind."""
+
     kind: Kind
 
 
 def mark(kind: Kind, sentence: str) -> str:
-    """Return the sentence with its kind."""
-    marked = _Marked(sentence)
-    marked.kind = kind
-    return marked
+    """Return a string that equals the sentence and is tagged with its kind."""
+    tagged_sentence = _Marked(sentence)
+    tagged_sentence.kind = kind
+    return tagged_sentence
 
 
 def find_kind(sentence: str) -> Kind:
-    """Return the kind of a sentence."""
+    """Return the kind of a sentence, from its tag or else from its wording."""
     if isinstance(sentence, _Marked):
         return sentence.kind
-    return next((kind for kind, words in _RELEASED_WORDS.items() if re.match(words, sentence)), Kind.OTHER)
+    return next((kind for kind, pattern in _RELEASED_WORDS.items() if re.match(pattern, sentence)), Kind.OTHER)

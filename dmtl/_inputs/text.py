@@ -1,4 +1,4 @@
-"""Text of users: one spelling for each name, one order of names, and forms in which other programs take it for text."""
+"""Normalise and sort the user's names, and escape the user's text for terminals, CSV, LaTeX and Markdown."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ __all__ = [
 ]
 
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
-"""what a terminal obeys, what reverses the direction of a line, and what cannot be encoded"""
+"""The control characters of terminals, the characters that reverse the direction of text, and lone surrogates."""
 _UNSEEN = re.compile("[\x00\x1a\u200b\u200e\u200f\u2060\ufeff]")
 _FORMULA = re.compile(r"\s*[=@]|\s*[+-](?!(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?$|inf$|$)|[\t\r]")
 _LATEX = {letter: f"\\{letter}" for letter in "&%#_{}$"} | {
@@ -34,44 +34,44 @@ _LATEX = {letter: f"\\{letter}" for letter in "&%#_{}$"} | {
     "<": r"\textless{}",
     ">": r"\textgreater{}",
     "|": r"\textbar{}",
-    "[": "{[}",  # at the start of a row, the line break before it would take these two for its arguments
+    "[": "{[}",  # At the start of a row, the preceding line break would take [ or * as its argument.
     "*": "{*}",
 }
 _MARKDOWN = re.compile(r"[\\`*\[\]|$~]|(?<![^\W_])_|_(?![^\W_])")
 
 
 def align(rows: Sequence[Sequence[str]], left: int | None = None) -> list[str]:
-    """Return the lines of a table. Its first ``left`` columns, by default all, are flush left and the others right."""
+    """Return the lines of a table. The first ``left_columns``, by default all, are flush left and the others right."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     pads = [str.ljust if left is None or column < left else str.rjust for column in range(len(widths))]
     return ["  ".join(pad(cell, width) for pad, cell, width in zip(pads, row, widths, strict=True)) for row in rows]
 
 
-def list_some(names: Sequence[object], most: int) -> str:
-    """Return the first ``most`` names for a sentence, and how many more there are."""
-    listed = ", ".join(map(str, names[:most]))
-    return f"{listed} and {len(names) - most:,} more" if len(names) > most else listed
+def list_some(names: Sequence[object], max_names: int) -> str:
+    """Join the first ``max_names`` names with commas, and append the number of the remaining ones."""
+    text = ", ".join(map(str, names[:max_names]))
+    return f"{text} and {len(names) - max_names:,} more" if len(names) > max_names else text
 
 
 def shown(cell: str) -> str:
-    """Return a cell for a message."""
+    """Return a cell in quotes for a message, shortened to at most 60 characters."""
     return repr(cell if len(cell) <= 60 else f"{cell[:57]}...")
 
 
-def list_names(names: Iterable[str], most: int = 10) -> str:
-    """Return the first of some names for a message, and how many more there are."""
-    return list_some([*map(shown, names)], most)
+def list_names(names: Iterable[str], max_names: int = 10) -> str:
+    """Quote and join the first ``max_names`` names for a message, and append the number of the remaining ones."""
+    return list_some([*map(shown, names)], max_names)
 
 
 def visible(text: str) -> str:
-    """Return text with its control characters spelt out, as in a string of Python."""
+    """Return text with its control characters escaped as in a Python string literal."""
     return _CONTROL.sub(lambda match: ascii(match[0])[1:-1], text)
 
 
 def tidy(text: str) -> str:
-    """Return the one spelling of a name: composed accents, single blanks and none around it, no control characters.
+    """Return the canonical form of a name: composed accents, single inner blanks only, and no control characters.
 
-    It undoes ``csv_cell``.
+    It also removes the apostrophe that ``csv_cell`` adds.
     """
     if not (text.isascii() and text.isprintable()):
         text = visible(" ".join(unicodedata.normalize("NFC", _UNSEEN.sub("", text)).split()))
@@ -80,13 +80,13 @@ def tidy(text: str) -> str:
 
 
 def folded(text: str) -> str:
-    """Return what names have in common that differ only in case, blanks, width of letters or a final full stop."""
+    """Return a key that is equal for names that differ only in case, blanks, letter width or final full stops."""
     return "".join(unicodedata.normalize("NFKC", text).casefold().split()).rstrip(".") or text
 
 
 def name_list(text: str) -> list[str]:
-    """Return the names that + joins; one with a + of its own is in brackets: age+[Na+]."""
-    return [own or name for own, name in re.findall(r"\[([^\]+]*\+.*?)\](?=\+|$)|([^+]+)", text)]
+    """Split names that are joined by ``+``. A name that contains a ``+`` is in brackets, as in ``age+[Na+]``."""
+    return [bracketed_name or name for bracketed_name, name in re.findall(r"\[([^\]+]*\+.*?)\](?=\+|$)|([^+]+)", text)]
 
 
 def natural(text: str) -> tuple[Any, ...]:
@@ -97,8 +97,8 @@ def natural(text: str) -> tuple[Any, ...]:
 
 def name_order(name: str) -> tuple[Any, ...]:
     """Return a key that sorts negative numbers first, then other names in natural order."""
-    negative = name[:1] == "-" and name[1:].isdecimal() and len(name) < 1000
-    return (0, -int(name[1:]), ()) if negative else (1, 0, natural(name))
+    is_negative = name[:1] == "-" and name[1:].isdecimal() and len(name) < 1000
+    return (0, -int(name[1:]), ()) if is_negative else (1, 0, natural(name))
 
 
 def csv_cell(value: Any) -> Any:
@@ -109,11 +109,11 @@ def csv_cell(value: Any) -> Any:
 
 
 def latex(text: str) -> str:
-    """Return what LaTeX sets as this text."""
+    """Escape text so that LaTeX typesets it literally."""
     return "".join(_LATEX.get(letter, letter) for letter in visible(text))
 
 
 def markdown(text: str) -> str:
-    """Return what Markdown shows as this text, also in a table."""
-    escaped = _MARKDOWN.sub(r"\\\g<0>", visible(text))
-    return escaped.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
+    """Escape text so that Markdown shows it literally, also in a table."""
+    escaped_text = _MARKDOWN.sub(r"\\\g<0>", visible(text))
+    return escaped_text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")

@@ -13,10 +13,10 @@ A round takes these steps::
                       algorithm.step(state, messages, mix, task, view)
     loop.run        record(state)                             every few rounds, into this rank's own file
 
-MPI ranks, one process and a resumed run give the same bits as long as
+MPI ranks, one process and a resumed run give bitwise equal results as long as
 
-* methods, screens and attacks are pure functions: what they remember is in the state that they return;
-* random numbers come from the streams of ``core/random.py``, which are named by seed, rank, purpose and round;
+* methods, screens and attacks are pure functions: all their memory is in the state that they return;
+* random numbers come from the streams of ``core/random.py``, which are keyed by seed, rank, purpose and round;
 * sums run over neighbours in the order of their ranks, with one BLAS thread;
 * nothing in ``core/`` and ``algorithms/`` reads a clock, a file or the network.
 """

@@ -1,4 +1,4 @@
-"""What a defence promises for a whole run."""
+"""The guarantees that a defence gives for a whole run, and the evidence for them."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ __all__ = ["UNHEARD", "Claim", "Evidence", "ForceLimit"]
 
 
 class Evidence(Enum):
-    """What a claim rests on. The value is printed."""
+    """The kind of evidence for a claim. The value is printed."""
 
     PROVED = "proved"
-    """It follows from the update rule."""
+    """The claim follows from the update rule."""
     ENFORCED = "enforced"
-    """The code imposes it on estimates from the training rows, which proves nothing about new rows."""
+    """The code imposes the bound on estimates from the training rows, which proves nothing about new rows."""
     MEASURED = "measured, not proved"
-    """It has been observed on other data than the run's."""
+    """The bound has been observed on other data than those of the run."""
 
 
 class Claim(NamedTuple):
-    """A bound on the influence of Byzantine ranks. It says how wide it is, or that this is unknown."""
+    """A bound on the influence of Byzantine ranks, in words. It states its width, or that the width is unknown."""
 
     width: str
-    """A clause that says what stays how near to what."""
+    """A clause that states the bound: the quantity that is bounded, its reference point and the largest distance."""
     conditions: str
     """A clause that names the assumptions."""
     evidence: Evidence
@@ -40,15 +40,18 @@ class Claim(NamedTuple):
 
 
 class ForceLimit(NamedTuple):
-    """How a method limits the force of each neighbour. Its model ends within force / curvature of learning alone."""
+    """A method's limit on the force with which each neighbour pulls at a model.
+
+    The model ends within a distance of force / curvature from the model that the rank would learn alone.
+    """
 
     setting: str
     """The name of the setting to which the force is proportional."""
     force: Callable[[Vec], float]
-    """Returns the largest total force on a rank with these edge weights (k,)."""
+    """A function from a rank's edge weights (k,) to the largest total force on that rank."""
     curvature: Callable[[Task], float]
-    """Returns the least curvature of what resists that force, or 0 if none is known."""
+    """A function from a task to the smallest curvature of the objective that resists the force, or 0 if unknown."""
 
 
 UNHEARD = Claim("no message of a Byzantine rank moves an honest model", "the messages may be anything", Evidence.PROVED)
-"""The claim of a run in which no honest rank uses such a message."""
+"""The claim of a run in which no honest rank uses a message of a Byzantine rank."""

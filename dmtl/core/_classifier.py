@@ -1,4 +1,4 @@
-"""What attacks need of a network for classes: the same task with falsified rows."""
+"""The interface by which attacks poison the training rows of a neural network for classification."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Classifier(Task):
     __slots__ = ()
 
     classes: int
-    """The number of classes; 0 for numbers."""
+    """The number of classes, or 0 for regression."""
 
     @abstractmethod
     def _rotate_labels(self) -> Task:
@@ -27,4 +27,4 @@ class Classifier(Task):
 
     @abstractmethod
     def _watch_trigger(self, value: float) -> Task:
-        """Return the task whose metrics include the success of that trigger on its test rows."""
+        """Return the task whose metrics include the success rate, on its test rows, of a trigger of this value."""

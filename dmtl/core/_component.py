@@ -47,10 +47,10 @@ class Component:
     example: ClassVar[Mapping[str, Any]] = MappingProxyType({})
     """Settings for examples and tests, if some have no default or the defaults have no effect in a short run."""
     stackable: ClassVar[bool] = False
-    """Whether it is pure and may be batched over nodes. A class outside dmtl must declare this itself."""
+    """Whether the component is pure and may be batched over nodes. A class outside dmtl must declare this itself."""
 
-    def __init_subclass__(cls, **more: Any) -> None:
-        super().__init_subclass__(**more)
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
         # Only the annotations of this class are new. Its bases were checked when they were defined.
         for name in inspect.get_annotations(cls):
             for base in cls.__mro__[1:]:

@@ -1,4 +1,4 @@
-"""What the planner tells a method about a run, and the record of a setting that either of them decides."""
+"""The facts of a run that the planner passes to a method, and the record of a setting that either one decides."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ METHOD = "algorithm."
 
 
 class Notice(Enum):
-    """Where the user reads the reason for a decision."""
+    """The places in which the user sees the reason for a decision."""
 
     CHECK = auto()
-    """Only in ``dmtl check``."""
+    """The reason is shown only by ``dmtl check``."""
     NOTE = auto()
-    """Also at the start of a run on the command line."""
+    """The reason is also printed at the start of a run on the command line."""
     LOG = auto()
-    """Also in the log of a call from Python."""
+    """The reason is also written to the log of a call from Python."""
     WARNING = auto()
-    """As a warning, at every entry point."""
+    """The reason is shown as a warning at every entry point."""
 
 
 class Decision(NamedTuple):
-    """The value that the planner has given to a setting, and why."""
+    """The value that the planner has given to a setting, with the reason."""
 
     setting: str
     """A field of ``Config``, or a setting of a component such as ``algorithm.solver``."""
@@ -38,10 +38,10 @@ class Decision(NamedTuple):
     """A sentence that can be understood by itself."""
     notice: Notice = Notice.CHECK
     overruled: Any = None
-    """The other value that the user had stated, or None."""
+    """The user's value that this decision replaces, or None."""
 
     def describe(self) -> str:
-        """Return the reason, preceded by what has become of a stated value."""
+        """Return the reason. If the user's value was replaced or left out, the text begins by saying so."""
         if self.overruled is None:
             return self.reason
         name = self.setting.rpartition(".")[2]
@@ -56,42 +56,42 @@ class Decision(NamedTuple):
 
 
 class Circumstances(NamedTuple):
-    """What a method may know of a run when it chooses its settings."""
+    """The facts of a run from which a method chooses its settings."""
 
     name: str
     """The name of the method, for messages."""
     is_open: Callable[[str], bool]
-    """Tells whether the user has left a setting of the method to dmtl."""
+    """A function that returns whether the user has left a named setting of the method for dmtl to choose."""
     tasks: Sequence[Task]
     """The tasks that the user has passed in, if any."""
     rounds: int
-    """The rounds that the user has asked for, or 0."""
+    """The number of rounds that the user has asked for, or 0."""
     has_stream: bool
     has_screen: bool
     can_hold_out: bool
     """Whether every rank can have held-out rows."""
     attackers: int
-    """The most Byzantine neighbours of an honest rank, as far as the defence may know them."""
+    """The largest number of Byzantine neighbours of an honest rank, as far as the defence may know them."""
     has_complete_rounds: bool
     """Whether every message arrives in its own round."""
     has_exact_messages: bool
-    """Whether, in addition, links go both ways and no screen, attacker or compressor changes a message."""
+    """Whether rounds are complete, links go both ways, and no screen, attacker or compressor changes a message."""
     needs_gradients: bool
     """Whether the losses allow only gradient steps, as with mini-batches."""
     prefers_local_solves: bool
     """Whether ``--screen auto`` has a defence that allows proximal steps, and the loss has them in closed form."""
     batches: int
-    """The most mini-batches in an epoch of any rank."""
+    """The largest number of mini-batches in an epoch of any rank."""
 
 
-def list_changes(before: Any, after: Any, reason: str) -> list[Decision]:
-    """Return a decision for each setting in which two forms of a method differ."""
-    if after is before or not is_dataclass(after):
+def list_changes(old_method: Any, new_method: Any, reason: str) -> list[Decision]:
+    """Return a decision for each setting in which ``new_method`` differs from ``old_method``."""
+    if new_method is old_method or not is_dataclass(new_method):
         return []
-    values = {field.name: getattr(after, field.name) for field in fields(after)}
+    values = {field.name: getattr(new_method, field.name) for field in fields(new_method)}
     # Lists compare by identity first, so an array that both forms share is never compared element by element.
-    changed = (name for name, value in values.items() if [value] != [getattr(before, name, None)])
-    return [Decision(METHOD + name, values[name], reason) for name in changed]
+    changed_names = (name for name, value in values.items() if [value] != [getattr(old_method, name, None)])
+    return [Decision(METHOD + name, values[name], reason) for name in changed_names]
 
 
 def _spell(value: Any) -> str:

@@ -1,8 +1,8 @@
 """Buffer donation: let a screen overwrite its input, to avoid copying a large model.
 
 Screens are pure and return new vectors. For a model of many gigabytes each copy counts, so a caller that no longer
-needs its rows, nor the screen's last state, can declare them ``donated``. The functions here then reuse the memory of
-the rows. For all other rows they allocate.
+needs its rows, nor the screen's last state, can donate them with ``donated``. The functions here then reuse the memory
+of the rows. For all other rows they allocate.
 """
 
 from __future__ import annotations
@@ -62,23 +62,23 @@ def writable(rows: Mat) -> Mat:
     return rows.copy() if buffer is None else buffer
 
 
-def select_rows(rows: Mat, kept: Mask) -> Mat:
-    """Return ``rows[kept]``. Donated rows are compacted in place."""
+def select_rows(rows: Mat, mask: Mask) -> Mat:
+    """Return ``rows[mask]``. Donated rows are compacted in place."""
     buffer = overwritable(rows)
     if buffer is None:
-        return rows[kept]
-    for index, row in enumerate(np.flatnonzero(kept)):
+        return rows[mask]
+    for index, row in enumerate(np.flatnonzero(mask)):
         buffer[index] = buffer[row]
-    return buffer[: np.count_nonzero(kept)]
+    return buffer[: np.count_nonzero(mask)]
 
 
-def multiply_rows(matrix: Mat, rows: Mat, which: NDArray[np.intp] | slice = slice(None)) -> Mat:
-    """Return ``(matrix @ rows)[which]``, which must not have more rows than ``rows``."""
+def multiply_rows(matrix: Mat, rows: Mat, selection: NDArray[np.intp] | slice = slice(None)) -> Mat:
+    """Return ``(matrix @ rows)[selection]``, which must not have more rows than ``rows``."""
     buffer = overwritable(rows)
     if buffer is None:
-        product: Mat = np.matmul(matrix, rows)[which]
+        product: Mat = np.matmul(matrix, rows)[selection]
         return product
     for start in range(0, rows.shape[1], _CHUNK):
-        chunk = np.matmul(matrix, rows[:, start : start + _CHUNK])[which]
+        chunk = np.matmul(matrix, rows[:, start : start + _CHUNK])[selection]
         buffer[: len(chunk), start : start + _CHUNK] = chunk
     return buffer[: len(chunk)]

@@ -1,4 +1,4 @@
-"""What a method knows beyond a rank's model: population effects, their uncertainty, and the tasks that do not fit."""
+"""A method's results beyond a rank's model: population effects, their uncertainty, and the outlying tasks."""
 
 from __future__ import annotations
 
@@ -14,57 +14,64 @@ __all__ = ["Caution", "Certification", "EffectRow", "Flag", "Inference"]
 
 
 class Flag(enum.IntEnum):
-    """Why a task does not fit the others. The numbers are stored in model files."""
+    """The reason why a task does not fit the others. The numbers are stored in model files."""
 
     NONE = 0
     MISSING = 1
-    """Its summary never arrived."""
+    """The task's summary never arrived."""
     IMPOSSIBLE = 2
-    """No rows can have its summary."""
+    """No data set could have produced the task's summary."""
     EQUIVOCATING = 3
-    """It signed two different summaries of one pass."""
+    """The task signed two different summaries of one pass."""
     FEATURE_UNITS = 4
-    """The values of one column are of another size than at the other tasks."""
+    """The values of one column have another scale than in the other tasks."""
     TARGET_UNITS = 5
-    """Its targets are of another size, or scatter far more, than those of the other tasks."""
+    """The task's targets have another scale, or scatter far more, than those of the other tasks."""
     SWAPPED_COLUMNS = 6
-    """It would fit if two columns changed places."""
+    """The task would fit if two columns were swapped."""
     OUTLYING_LEVEL = 7
     OUTLYING_SLOPE = 8
     COLLUDING = 9
-    """It deviates in the same way as a few others, more closely than the noise of their rows allows."""
+    """The task deviates in the same way as a few others, more closely than the noise of their rows allows."""
     OUT_OF_RANGE = 10
     """The values of one column lie far outside the range of the other tasks."""
     WITHHELD = 11
-    """It has announced before round 0 that it has too few rows for a summary. That is no fault."""
+    """The task has announced before round 0 that it has too few rows for a summary. That is no fault."""
 
 
 class Caution(enum.IntEnum):
-    """Why a rank limits the move of its model towards the population. The numbers are stored in model files."""
+    """The reason why a rank limits its model's move towards the population. The numbers are stored in model files."""
 
     UNSTATED = 0
-    """The fit is classical, or of an earlier release."""
+    """No reason is recorded, because the fit is classical or comes from an earlier release."""
     NONE = 1
     ASKED = 2
+    """The user has turned off ``trust_majority``."""
     CUT = 3
+    """Too many summaries are missing or invalid."""
     CAMPS = 4
+    """The tasks fall into camps, or clusters, none of which is a large enough majority."""
     REJECTED = 5
+    """The screen has rejected too many summaries."""
     UNSCREENED = 6
-    """Nothing screens the records of wide tasks, so a majority decides only what the rank's rows cannot judge."""
+    """Nothing screens the records of wide tasks, so the majority counts only where the rank's rows cannot judge."""
     UNSEALED = 7
     """Without sealed records no limit is possible."""
 
 
 class Certification(enum.IntEnum):
-    """How the certified interval of an effect was found, or why it has none. The numbers are stored in model files."""
+    """The way an effect's certified interval was found, or why it has none. The numbers are stored in model files."""
 
     SEARCHED = 0
+    """The ends were found by a local search over the subsets of tasks that may be honest."""
     ENUMERATED = 1
+    """All subsets of tasks that may be honest were fitted."""
     TOO_MANY_PARAMETERS = 2
     NO_LIARS = 3
-    """A fifth of the tasks is less than one."""
+    """There are so few tasks that the assumed share of liars, a fifth, is less than one task."""
     TOO_FEW_TASKS = 4
     FILLED_GAPS = 5
+    """Missing values were imputed, which can bias the effect."""
     MISSING_SUMMARIES = 6
     MOVABLE_MEANING = 7
     """The liars could choose the loss, or the centre, unit or knots of a transform."""
@@ -73,11 +80,11 @@ class Certification(enum.IntEnum):
 
 
 class EffectRow(NamedTuple):
-    """What is known about one effect of the user's, in units of the model's score. An absent figure is infinite."""
+    """The estimates for one of the user's effects, in units of the model's score. An absent figure is infinite."""
 
     estimate: float
     error: float
-    """Infinite if the data do not determine the effect."""
+    """The standard error. It is infinite if the data do not determine the effect."""
     dof: float
     is_separated: float
     """1 if the outcomes are separated, so that the effect has no finite estimate; otherwise 0."""
@@ -87,9 +94,9 @@ class EffectRow(NamedTuple):
     byzantine: float
     low: float
     high: float
-    """The interval that holds with so many lying tasks; the whole line if there is none."""
+    """The interval from ``low`` to ``high`` holds if up to ``byzantine`` tasks lie. It is unbounded if uncertified."""
     sign_survives: float
-    """The most lying tasks with which that interval excludes zero; -1 if it does not with none."""
+    """The largest number of lying tasks for which the interval excludes zero, or -1 if it never does."""
     certification: float
     """A value of ``Certification``."""
     with_all_tasks: float = np.inf
@@ -105,55 +112,57 @@ class Inference(NamedTuple):
     """
 
     effects: Vec
-    """(d,) Population effects, without shrinkage."""
+    """The population effects (d,), without shrinkage."""
     effects_covariance: Mat
-    """(d, d) Covariance of their estimate. An effect that the data do not determine has a variance above 1e4."""
+    """The covariance (d, d) of ``effects``. An effect that the data do not determine has a variance above 1e4."""
     effects_freedom: Vec
-    """(d,) Degrees of freedom of Student's t for each effect; a combination of effects takes the smallest."""
+    """The degrees of freedom (d,) of Student's t for each effect. A combination of effects takes the smallest."""
     mean: Vec
-    """(d,) The model that predicts best for a new task: the effects, shrunk where the data say little."""
+    """The model (d,) that predicts best for a new task: the effects, shrunk where the data say little."""
     mean_covariance: Mat
-    """(d, d) Its posterior covariance."""
+    """The posterior covariance (d, d) of ``mean``."""
     between: Mat
-    """(d, d) Covariance of the tasks' models around the population."""
+    """The covariance (d, d) of the tasks' models around the population."""
     noise: float
-    """Residual variance of a typical task; 1 for classes and counts."""
+    """The residual variance of a typical task, or 1 for classes and counts."""
     noise_freedom: float
-    """Degrees of freedom of the scaled inverse chi-squared law of the tasks' residual variances."""
+    """The degrees of freedom of the scaled inverse chi-squared distribution of the tasks' residual variances."""
     own_covariance: Mat
-    """(d, d) Posterior covariance of the rank's own model."""
+    """The posterior covariance (d, d) of the rank's own model."""
     own_noise: float
-    """Variance of a new row of the rank's own task, from a new group; of counts, that at a mean of 1."""
+    """The variance of a new row from a new group of the rank's own task. For counts, it is that at a mean of 1."""
     own_freedom: float
-    """Degrees of freedom of that variance."""
+    """The degrees of freedom of ``own_noise``."""
     ranks: NDArray[np.int64]
-    """(n,) Ascending."""
+    """The ranks (n,) of the described tasks, in ascending order."""
     rows: NDArray[np.int64]
-    """(n,) Training rows that each task reports; 0 where no valid summary arrived."""
+    """The number (n,) of training rows that each task reports, or 0 where no valid summary arrived."""
     task_models: NDArray[np.float32]
-    """(n, d) The effects of each task; the population's where no valid summary arrived."""
+    """The effects (n, d) of each task, or those of the population where no valid summary arrived."""
     task_errors: NDArray[np.float32]
-    """(n, d) Posterior standard deviations of these."""
+    """The posterior standard deviations (n, d) of ``task_models``."""
     task_weights: NDArray[np.float32]
-    """(n,) From 0 to 1: how much of each summary the screen let into the population effects."""
+    """The weight (n,), from 0 to 1, that the screen gave to each summary in the population effects."""
     flags: NDArray[np.int64]
-    """(n,) Values of ``Flag``."""
+    """The ``Flag`` (n,) of each task."""
     flagged_columns: NDArray[np.int64]
-    """(n, 2) The features that a flag concerns, or -1."""
+    """The features (n, 2) that each task's flag concerns, or -1."""
     effect_table: Mat = np.zeros((0, 0))
-    """An ``EffectRow`` for each effect of the summary; none if the features are not columns on a common scale."""
+    """An ``EffectRow`` for each effect of the summary. It is empty unless features are columns on one scale."""
     converged: float = 1.0
-    """0 if the optimiser of the classical model has stopped short of the maximum."""
+    """0 if the optimiser of the classical model has stopped short of the maximum, and otherwise 1."""
     dispersion: float = 0.0
-    """Counts with the mean mu have the variance mu + dispersion mu^2. For least squares, the variance of the groups of
-    rows within a task over ``noise``."""
+    """Counts with the mean mu have the variance mu + dispersion mu^2.
+
+    For least squares, it is the variance between the groups of rows within a task, divided by ``noise``.
+    """
     is_sandwich: float = 0.0
     """1 if the covariance of the effects is estimated from the scatter of the tasks."""
     own_model: Vec | None = None
-    """(d,) The model to which ``own_covariance`` belongs, if it is not the one that predicts."""
+    """The model (d,) to which ``own_covariance`` belongs, if it is not the one that predicts."""
     complete: Inference | None = None
-    """The same from the rows without gaps, if there are gaps. A state keeps it in a field of its own."""
+    """The inference from only the complete rows, if some values are missing. A state keeps it in a separate field."""
     camps: NDArray[np.int64] | None = None
-    """(n,) The camp of each task, from 1 for the largest; 0 for a task in none. None without camps."""
+    """The camp (n,), or cluster, of each task: 1 for the largest and 0 for no camp. It is None without camps."""
     caution: float = 0.0
     """A value of ``Caution``."""

@@ -1,4 +1,4 @@
-"""Rounds that all nodes of a process take at once, for a method whose ranks would all relay the same messages."""
+"""Rounds in which all nodes of a process step together, for a method whose ranks would relay the same messages."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from dmtl.core.task import Task
 __all__ = ["GatherHashes", "JointRounds", "Member", "Swap"]
 
 Swap = Callable[[Sequence[bytes]], list[bytes]]
-"""Sends message i to neighbouring process i, and returns what they have sent; nothing for a dead one.
+"""A function that sends message i to neighbouring process i, and returns their messages (empty for a dead one).
 
-Two processes are neighbours if a link joins two of their ranks. They are in ascending order.
+Two processes are neighbours if a link joins two of their ranks. The neighbours are in ascending order.
 """
 
 GatherHashes = Callable[[Mapping[int, bytes]], Mapping[int, bytes]]
-"""From SHA-256 hashes that some ranks of this process announce to those of all processes; a collective call."""
+"""A collective function that takes the SHA-256 hashes of some local ranks, and returns those of all processes."""
 
 
 class Member(NamedTuple):
-    """A node of the process."""
+    """The method, task and view of one node of the process."""
 
     algorithm: Any
     task: Task
@@ -33,14 +33,14 @@ class Member(NamedTuple):
 
 
 class JointRounds(ABC):
-    """Takes the place of ``send`` and ``step`` of all nodes of a process."""
+    """The base class of objects that step all nodes of a process together, in place of ``send`` and ``step``."""
 
     message_bytes = 0
-    """The most bytes in a message between two processes."""
+    """The largest size of a message between two processes, in bytes."""
 
     @abstractmethod
     def __init__(self, members: Sequence[Member], process: NDArray[np.int64]) -> None:
-        """``process`` (n,) has the process of each rank of the run."""
+        """Prepare the rounds of the local ``members``. ``process`` (n,) holds the process of each rank of the run."""
 
     @abstractmethod
     def play(self, states: Sequence[Any], round: int, swap: Swap) -> Sequence[Any]:

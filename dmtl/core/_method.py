@@ -1,4 +1,4 @@
-"""What the planner knows of a learning method.
+"""The properties of a learning method that the planner reads.
 
 A member belongs here if several methods differ in it. A rule that concerns one method names that method instead.
 """
@@ -26,79 +26,79 @@ class Method(Component, ABC):
     strengths: ClassVar[tuple[str, ...]] = ("strength",)
     """The names of the hyperparameters that control how strongly tasks are coupled. A method need not have them."""
     restless: ClassVar[bool] = False
-    """Whether its models never converge exactly, because it makes random choices or its steps do not vanish."""
+    """Whether the models never converge exactly, because the method makes random choices or its steps do not vanish."""
     steps_anywhere: ClassVar[bool] = False
-    """Whether it has a default step size even for tasks without a Lipschitz constant."""
+    """Whether the method has a default step size even for tasks without a Lipschitz constant."""
     holds_out: ClassVar[bool] = False
-    """Whether it validates models on held-out rows if a rank has some, so that rows are held out by default."""
+    """Whether the method validates models on a rank's held-out rows, if any, so that rows are held out by default."""
     planned_rounds: ClassVar[int] = 0
-    """The rounds after which it is finished, whatever ranks send. With 0, it runs until convergence."""
+    """The number of rounds after which the method ends, whatever ranks send. With 0, it runs until convergence."""
     self_contained: ClassVar[bool] = False
-    """Whether it has its own screen and learns its own ridge, so that there is nothing to choose or to tune."""
+    """Whether the method has its own screen and learns its own ridge, so that there is nothing to choose or tune."""
     _default_rounds: ClassVar[int] = 0
-    """The length of a run without ``rounds``, for a method that trains networks, whose loss falls for ever."""
+    """The length of a run without ``rounds``, for a method that trains neural networks, whose loss keeps falling."""
     _preferred_screen: ClassVar[str] = ""
-    """What ``--screen auto`` tries first where tasks differ; 'average' if its own defence needs no screen."""
+    """The screen that ``--screen auto`` tries first where tasks differ, or 'average' if the method defends itself."""
     _screen_for_few_rows: ClassVar[str] = ""
-    """The screen that it tries first where tasks cannot spare rows on which to judge messages."""
+    """The screen that ``--screen auto`` tries first where tasks cannot spare rows on which to judge messages."""
     _screens_only_models: ClassVar[bool] = False
     """Whether a screen gets only models of the task, although a message has several vectors."""
 
     @default
     def _sharing(self) -> Sharing:
-        """What one rank learns from the others."""
+        """The kind of information that one rank gets from the others."""
         return Sharing.VECTORS
 
     @default
     def _personalises(self) -> bool:
-        """Whether it weighs each model against learning alone by itself, so that ``--personalise`` adds nothing."""
+        """Whether the method itself weighs each model against learning alone, so ``--personalise`` adds nothing."""
         return False
 
     @default
     def _convergence(self) -> Convergence:
-        """What the test of convergence and the trials of tuning need to know of it."""
+        """The properties of the method that the test of convergence and the trials of tuning depend on."""
         return Convergence()
 
     @default
     def _force_limit(self) -> ForceLimit | None:
-        """How it can limit the force of each neighbour, or None if it cannot."""
+        """The method's limit on the force of each neighbour, or None if it cannot limit that force."""
         return None
 
     @default
     def _amplifies(self) -> bool:
-        """Whether it adds up the results of its screen, as gradients, in a momentum or in a correction."""
+        """Whether the method accumulates its screen's results: as gradients, in a momentum or in a correction."""
         return False
 
     @default
     def needs(self) -> Needs:
-        """Its requirements on the task, the graph and the transport."""
+        """The method's requirements on the task, the graph and the transport."""
         return Needs.NOTHING
 
     @default
     def recovery(self) -> Recovery:
-        """What the survivors do when a rank dies. The default follows from `needs`."""
+        """The reaction of the surviving ranks when a rank dies. The default follows from `needs`."""
         if Needs.STATIC in self.needs:
             return Recovery.REPEATS
         return Recovery.RESTARTS if Needs.DOUBLY_STOCHASTIC in self.needs else Recovery.GOES_ON
 
     @default
     def step_size(self) -> Schedule | None:
-        """The step size. None means 1 / L, with L the Lipschitz constant of the gradient; 0 means that it has none."""
+        """The step size. None means 1 / L, with L the gradient's Lipschitz constant, and 0 means that none is used."""
         return 0.0
 
     @default
     def consensus(self) -> bool:
-        """Whether it averages towards one common model, so that damping the average does not change its limit."""
+        """Whether the method averages towards one common model, so that damping the average keeps its limit."""
         return False
 
     @default
     def alternates(self) -> bool:
-        """Whether it sends a different quantity in each round, so that differences between messages stay large."""
+        """Whether the method sends a different quantity in each round, so that successive messages differ widely."""
         return False
 
     @default
     def tolerates_loss(self) -> bool:
-        """Whether lost messages leave its limit unchanged, although it cannot use stale ones."""
+        """Whether lost messages leave the method's limit unchanged, although it cannot use stale ones."""
         return False
 
     @default
@@ -113,7 +113,7 @@ class Method(Component, ABC):
 
     @default
     def renormalises(self) -> bool:
-        """Whether the weight of a silent neighbour is spread over all other weights, instead of added to the own one.
+        """Whether the weight of a silent neighbour is spread over all other weights, and not added to the rank's own.
 
         The survivors of a failure then still reach consensus, but a rank counts less the more neighbours it has lost.
         """
@@ -126,7 +126,7 @@ class Method(Component, ABC):
 
     @default
     def needs_plain_links(self) -> bool:
-        """Whether its momentum or corrections can diverge unless links are plain; see `for_links`."""
+        """Whether the method's momentum or corrections can diverge unless links are plain; see `for_links`."""
         return False
 
     def for_links(self, plain_links: bool) -> Self:
@@ -149,7 +149,7 @@ class Method(Component, ABC):
         return self
 
     def _decide_settings(self, run: Circumstances) -> list[Decision]:
-        """Decide the settings that depend on the run. Raise CompatibilityError if no settings suit it.
+        """Decide the settings that depend on the run. Raise CompatibilityError if no settings suit the run.
 
         An override adds its decisions to those of its base classes. The planner applies and reports them.
         """
@@ -164,7 +164,7 @@ class Method(Component, ABC):
         return None
 
     def _declare_bound(self) -> Claim | None:
-        """Return what bounds an attack over a whole run, for a method that reads the messages itself."""
+        """Return the bound on an attack over a whole run, or None, for a method that reads the messages itself."""
         return None
 
     def exposure(self) -> str:

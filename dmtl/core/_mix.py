@@ -1,4 +1,4 @@
-"""The screen as a method sees it. ``mixing`` implements this interface."""
+"""The interface through which a method calls the screen. ``mixing`` implements it."""
 
 from __future__ import annotations
 
@@ -92,4 +92,4 @@ class Mix(ABC):
         """
 
     def _set_view(self, view: View) -> None:  # noqa: B027
-        """Show the screen the view of a method that has paused, and so counts fewer rounds than its node."""
+        """Replace the screen's view by that of a method that has paused, and so counts fewer rounds than its node."""

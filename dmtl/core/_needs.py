@@ -1,4 +1,4 @@
-"""What a method declares about itself: its requirements, what its ranks share, and how it recovers from a death."""
+"""The declarations of a method: its requirements, the content of its messages, and its recovery from a failure."""
 
 from __future__ import annotations
 
@@ -54,18 +54,18 @@ class Needs(enum.Flag):
 
 
 class Payload(enum.Enum):
-    """What the vectors of a message are. Only models may be tied to an anchor, or become centres of the last step."""
+    """The content of a message's vectors. Only models may be tied to an anchor or become centres of the last step."""
 
     MODELS = enum.auto()
     """A message stands for a model, and the screen gets nothing else."""
     MODEL_FIRST = enum.auto()
     """The first vector is a model, but the screen also gets others, such as tracked gradients."""
     OTHER = enum.auto()
-    """Gradients, factors, dual variables or parts of a sum."""
+    """The vectors are gradients, factors, dual variables or parts of a sum."""
 
 
 class Recovery(enum.Enum):
-    """What the surviving ranks do when a rank dies or rejoins. The value is the sentence for the manual."""
+    """The reaction of the surviving ranks when a rank dies or rejoins. The value is the sentence for the manual."""
 
     GOES_ON = "the survivors go on, and a rank may return"
     """A neighbour that falls silent, or rejoins with an old state, leaves no lasting error."""
@@ -78,11 +78,11 @@ class Recovery(enum.Enum):
 
 
 class Sharing(enum.Enum):
-    """What one rank learns from the others. It decides which options have an effect, and how an attack can act."""
+    """The information that a rank gets from others. It decides which options matter, and how attacks can act."""
 
     NOTHING = enum.auto()
     VECTORS = enum.auto()
-    """Messages that the sender may fill with any numbers."""
+    """Ranks exchange messages that the sender may fill with any numbers."""
     SIGNED_MODELS = enum.auto()
     SEALED_SUMMARIES = enum.auto()
     ROWS = enum.auto()

@@ -14,9 +14,9 @@ from dmtl.core.types import Vec
 __all__ = ["Function", "conjugate_gradients", "newton", "proximal_point"]
 
 ROUNDING = 32
-"""a sum smaller than so many rounding errors of its terms counts as 0"""
+"""A sum counts as 0 if it is smaller than this many rounding errors of its terms."""
 STEPS = 200
-"""ten are common; only margins of millions with a negligible ridge need as many"""
+"""The limit on Newton steps. Ten are common, and only margins of millions with a negligible ridge need this many."""
 HALVINGS = 60
 
 
@@ -26,18 +26,19 @@ class Function(NamedTuple):
     value: Callable[[Vec], float]
     gradient: Callable[[Vec], Vec]
     solve: Callable[[Vec, Vec], Vec]
-    """the Newton step s (d,) at p for the gradient g: H(p) s = g, possibly approximate"""
+    """A function of a point p and a gradient g that solves H(p) s = g for the Newton step s (d,), perhaps inexactly."""
     smoothness: float
-    """Lipschitz constant of the gradient, for the size of its rounding errors"""
+    """The Lipschitz constant of the gradient, from which the size of its rounding errors is estimated."""
 
 
-def newton(function: Function, start: Vec, enough: float = 0.0, tolerance: float = 0.0) -> Vec:
-    """Return the minimiser (d,), to the precision of ``start``'s type, or until a step gains less than ``enough``.
+def newton(function: Function, start: Vec, min_decrease: float = 0.0, tolerance: float = 0.0) -> Vec:
+    """Return the minimiser (d,) of a function by damped Newton steps, to the precision of ``start``'s type.
 
-    It also ends once the gradient has fallen to the share ``tolerance`` of that at the start.
+    The iteration ends earlier if the predicted decrease of a step is below ``min_decrease``, or if the gradient's norm
+    has fallen to the fraction ``tolerance`` of its initial value.
 
     A step is halved until the value falls by a tenth of its predicted decrease. Rounding hides differences of the value
-    long before those of the gradient: from there on full steps are taken as long as they shrink the gradient.
+    long before those of the gradient. From then on, full steps are taken as long as they shrink the gradient.
     In a batch, a task that has finished keeps its point while the others go on.
 
     Reference: S. Boyd and L. Vandenberghe, Convex Optimization, section 9.5, 2004.
@@ -47,10 +48,10 @@ def newton(function: Function, start: Vec, enough: float = 0.0, tolerance: float
     g = function.gradient(start)
     g_norm = _norm(g)
     rounding = ROUNDING * float(np.finfo(p.dtype).eps)
-    goal = rounding * (g_norm + function.smoothness * _norm(start)) + tolerance * g_norm
+    target_norm = rounding * (g_norm + function.smoothness * _norm(start)) + tolerance * g_norm
     is_active: Any = np.True_
     for _ in range(STEPS):
-        is_active = is_active & (g_norm > goal + rounding * function.smoothness * _norm(p))
+        is_active = is_active & (g_norm > target_norm + rounding * function.smoothness * _norm(p))
         if not on_any_node(is_active):
             break
         step = function.solve(p, g)
@@ -62,23 +63,26 @@ def newton(function: Function, start: Vec, enough: float = 0.0, tolerance: float
         g_norm = _norm(g)
         is_active = is_active & np.logical_not((decrease <= noise) & (g_norm >= last_norm))
         p = choose(is_active, q, p)
-        is_active = is_active & np.logical_not((decrease > 0) & (decrease < enough))
+        is_active = is_active & np.logical_not((decrease > 0) & (decrease < min_decrease))
     return p
 
 
-def proximal_point(task: Smooth, solve: Callable[[Vec, Vec], Vec], v: Vec, rho: float, enough: float = 0.0) -> Vec:
-    """Return argmin_w f(w) + rho/2 |w - v|^2, (d,), f the loss of ``task``, by Newton steps from ``v``.
+def proximal_point(
+    task: Smooth, solve: Callable[[Vec, Vec], Vec], v: Vec, rho: float, min_decrease: float = 0.0
+) -> Vec:
+    """Return the minimiser (d,) of f(w) + rho/2 |w - v|^2, where f is the task's loss, by Newton steps from ``v``.
 
-    ``solve`` is that of ``Function``, for the sum of both terms, and ``enough`` that of ``newton``.
+    ``solve`` computes the Newton step for the sum of both terms; see ``Function``. ``min_decrease`` is passed to
+    ``newton``.
     """
 
-    def value(p: Vec) -> float:
+    def compute_value(p: Vec) -> float:
         return task.loss(p) + rho / 2 * number((p - v) @ (p - v))
 
-    def gradient(p: Vec) -> Vec:
+    def compute_gradient(p: Vec) -> Vec:
         return task.grad(p) + rho * (p - v)
 
-    return newton(Function(value, gradient, solve, task.smoothness + rho), v, enough)
+    return newton(Function(compute_value, compute_gradient, solve, task.smoothness + rho), v, min_decrease)
 
 
 def _norm(w: Vec) -> float:
@@ -86,9 +90,9 @@ def _norm(w: Vec) -> float:
 
 
 def _shorten(
-    value: Callable[[Vec], float], p: Vec, step: Vec, ceiling: float, slope: float, is_active: Any
+    objective: Callable[[Vec], float], p: Vec, step: Vec, ceiling: float, slope: float, is_active: Any
 ) -> tuple[Vec, float, Any]:
-    """Take the longest of the steps 1, 1/2, 1/4 .. after which the value is below ``ceiling - length * slope``.
+    """Take the longest of the lengths 1, 1/2, 1/4, ... at which the value is at most ``ceiling - length * slope``.
 
     Returns the new point, its value, and whether there is such a step.
     """
@@ -98,10 +102,10 @@ def _shorten(
     for halving in range(HALVINGS):
         length = 0.5**halving
         q = p - length * step
-        reached = value(q)
-        is_accepted = is_searching & (reached <= ceiling - length * slope)
+        trial_value = objective(q)
+        is_accepted = is_searching & (trial_value <= ceiling - length * slope)
         point = choose(is_accepted, q, point)
-        point_value = either(is_accepted, reached, point_value)
+        point_value = either(is_accepted, trial_value, point_value)
         is_searching = is_searching & ~is_accepted
         if not on_any_node(is_searching):
             break
@@ -109,18 +113,20 @@ def _shorten(
 
 
 def conjugate_gradients(product: Callable[[Vec], Vec], b: Vec, tolerance: float) -> Vec:
-    """Solve A s = b, for A (d, d) symmetric and positive definite, known by its ``product``, to |A s - b| <= tol |b|.
+    """Solve A s = b until |A s - b| <= tolerance |b|.
+
+    A (d, d) is symmetric and positive definite, and ``product`` multiplies a vector by it.
 
     Reference: M. Hestenes and E. Stiefel, Methods of conjugate gradients, J. Research NBS, 1952.
     """
     s = np.zeros_like(b)
     r = b
     direction = b
-    square: Any = r @ r
-    goal = tolerance**2 * square
+    squared_residual: Any = r @ r
+    threshold = tolerance**2 * squared_residual
     is_active: Any = np.True_
     for _ in range(2 * b.size + 10):
-        is_active = is_active & ~(square <= goal)
+        is_active = is_active & ~(squared_residual <= threshold)
         if not on_any_node(is_active):
             break
         image = product(direction)
@@ -129,10 +135,10 @@ def conjugate_gradients(product: Callable[[Vec], Vec], b: Vec, tolerance: float)
         if not on_any_node(is_active):
             break
         # The tasks of a batch that have finished take steps of length 0.
-        length = square / choose(is_active, curvature, np.inf)
+        length = squared_residual / choose(is_active, curvature, np.inf)
         s = choose(is_active, s + length * direction, s)
         r = r - length * image
-        before = choose(is_active, square, np.inf)
-        square = r @ r
-        direction = r + (square / before) * direction
+        last_squared_residual = choose(is_active, squared_residual, np.inf)
+        squared_residual = r @ r
+        direction = r + (squared_residual / last_squared_residual) * direction
     return s

@@ -17,7 +17,7 @@ COUNT_LOSSES = ("poisson", "negative-binomial")
 LINEAR_LOSSES = ("least-squares", "logistic", "softmax", *COUNT_LOSSES)
 """The losses of linear models with a likelihood."""
 CLASS_LOSSES = ("softmax", "logistic", "hinge", "cross-entropy")
-"""The losses whose targets are classes. Here and below, a loss of the task 'torch' counts by its own name."""
+"""The losses whose targets are classes. In these tuples, a loss of the task 'torch' appears under its own name."""
 NUMBER_LOSSES = (*COUNT_LOSSES, "mse", "bearing")
 """The losses whose targets are quantities."""
 SQUARED_LOSSES = ("least-squares", "gp-features")
@@ -25,22 +25,25 @@ SQUARED_LOSSES = ("least-squares", "gp-features")
 
 
 class Observations(NamedTuple):
-    """Rows with scores ``x @ w.reshape(q, -1) + offsets``; in double precision, and dense unless asked for."""
+    """Training rows whose linear predictors are ``x @ w.reshape(q, -1) + offsets``.
+
+    The arrays have double precision, and ``x`` is dense unless the caller has asked to keep it sparse.
+    """
 
     family: Family
     x: Mat
-    """(m, q) Features, with the constant 1 last if the model has intercepts."""
+    """The features (m, q), with the constant 1 last if the model has intercepts."""
     y: Vec
-    """(m,) Numbers, counts, or classes from 0 on."""
+    """The targets (m,): numbers, counts, or classes numbered from 0."""
     weights: Vec
-    """(m,) The factor of each row's log-likelihood."""
+    """The weight (m,) of each row's log-likelihood."""
     offsets: Vec
-    """(m,) The logarithm of each row's exposure; zeros for other families than Poisson's."""
+    """The logarithm (m,) of each row's exposure. It is zero in all families but Poisson's."""
     dispersion: float = 0.0
     """Counts with the mean mu have the variance mu + dispersion mu^2."""
     is_dispersion_given: bool = False
-    """Otherwise it is the rank's own estimate, or Poisson's 0."""
+    """Whether the dispersion was set. Otherwise it is the rank's own estimate, or 0 for a Poisson model."""
     groups: NDArray[np.int64] | None = None
-    """(m,) The group of each row, if the rows of a group share a random intercept."""
+    """The group (m,) of each row, if the rows of a group share a random intercept."""
     repeats: float = 1.0
-    """The rows for each observation of the target. A group of rows with one target is one observation."""
+    """The number of rows per observation of the target. A group of rows with one target is one observation."""

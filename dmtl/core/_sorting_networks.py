@@ -10,18 +10,18 @@ import numpy as np
 __all__ = ["Program", "program"]
 
 _Made = tuple[np.ufunc, int, int]
-"""a computed value: an operation on two values"""
+"""A computed value, as an operation and the indices of its two operands."""
 
 
 class Program(NamedTuple):
-    """Operations on places: the rows come first, then scratch rows."""
+    """A sequence of operations on slots. The first slots are the input rows, and the others are scratch rows."""
 
     steps: tuple[tuple[np.ufunc, int, int, int], ...]
-    """(operation, places of its two operands, place of its result); a result never overwrites a row"""
+    """Each step has an operation, the slots of its two operands and that of its result, which is never an input row."""
     results: tuple[int, ...]
-    """the places of the wanted values, in the order in which they were asked for"""
+    """The slots of the requested values, in the order of the request."""
     scratch: int
-    """number of scratch rows"""
+    """The number of scratch rows."""
 
 
 @cache
@@ -29,99 +29,105 @@ def program(rows: int, first: int, ranks: tuple[int, ...], summed: range) -> Pro
     """Return a program for order statistics of the last ``rows - first`` rows.
 
     Its results are the order statistics ``ranks`` and then, unless ``summed`` is empty, the sum of the order statistics
-    ``summed`` and of the rows before ``first``. Of several networks it is the one with the fewest steps.
+    ``summed`` and of the rows before ``first``. Three sorting networks are tried, and the shortest program is returned.
     """
     m = rows - first
-    # an imaginary smallest line shifts the pairs by one, which saves steps for the median of an even number
-    shifted = [(i, j) for i, j in _pairwise(list(range(-1, m))) if i >= 0]
-    networks = (_pairwise(list(range(m))), shifted, _peel_extremes(list(range(m))))
-    return min((_cut(rows, first, ranks, summed, pairs) for pairs in networks), key=lambda plan: len(plan.steps))
+    # An imaginary smallest row shifts the pairs by one, which saves steps for the median of an even number of rows.
+    shifted_pairs = [(i, j) for i, j in _pairwise(list(range(-1, m))) if i >= 0]
+    networks = (_pairwise(list(range(m))), shifted_pairs, _peel_extremes(list(range(m))))
+    return min(
+        (_cut(rows, first, ranks, summed, pairs) for pairs in networks), key=lambda candidate: len(candidate.steps)
+    )
 
 
 def _cut(rows: int, first: int, ranks: tuple[int, ...], summed: range, pairs: list[tuple[int, int]]) -> Program:
-    """Reduce the network with these comparators to the wanted values."""
-    line, made = list(range(first, rows)), list[_Made]()
+    """Reduce the network with the comparators ``pairs`` to a program that computes only the requested values."""
+    wire_values, operations = list(range(first, rows)), list[_Made]()
     for i, j in pairs:
-        a, b = line[i], line[j]
-        line[i], line[j] = rows + len(made), rows + len(made) + 1
-        made += [(np.minimum, a, b), (np.maximum, a, b)]
-    wanted = [line[rank] for rank in ranks]
+        a, b = wire_values[i], wire_values[j]
+        wire_values[i], wire_values[j] = rows + len(operations), rows + len(operations) + 1
+        operations += [(np.minimum, a, b), (np.maximum, a, b)]
+    outputs = [wire_values[rank] for rank in ranks]
     if summed:
-        wanted.append(_chain(made, rows, [*range(first), *_summands(made, rows, {line[rank] for rank in summed})]))
-    return _assign_slots(made, rows, wanted)
+        outputs.append(
+            _chain(
+                operations, rows, [*range(first), *_summands(operations, rows, {wire_values[rank] for rank in summed})]
+            )
+        )
+    return _assign_slots(operations, rows, outputs)
 
 
-def _summands(made: list[_Made], rows: int, values: set[int]) -> list[int]:
-    """Replace values by others with the same sum that take fewer steps.
+def _summands(operations: list[_Made], rows: int, values: set[int]) -> list[int]:
+    """Return values that have the same sum as ``values`` but take fewer steps to compute.
 
-    min(a, b) + max(a, b) = a + b, from the last comparator back.
+    The identity min(a, b) + max(a, b) = a + b is applied from the last comparator to the first.
     """
-    for low in range(rows + len(made) - 2, rows - 1, -2):
+    for low in range(rows + len(operations) - 2, rows - 1, -2):
         if low in values and low + 1 in values:
-            values = values - {low, low + 1} | set(made[low - rows][1:])
+            values = values - {low, low + 1} | set(operations[low - rows][1:])
     return sorted(values)
 
 
-def _chain(made: list[_Made], rows: int, values: list[int]) -> int:
-    """Append the additions of the values, from left to right; return the value of the sum."""
+def _chain(operations: list[_Made], rows: int, values: list[int]) -> int:
+    """Append the operations that add the values from left to right, and return the index of their sum."""
     total = values[0]
     for value in values[1:]:
-        made.append((np.add, total, value))
-        total = rows + len(made) - 1
+        operations.append((np.add, total, value))
+        total = rows + len(operations) - 1
     return total
 
 
-def _assign_slots(made: list[_Made], rows: int, wanted: list[int]) -> Program:
-    """Drop unused values, and give a value the place of one that is no longer needed."""
-    last = dict.fromkeys(wanted, rows + len(made))
-    for value in range(rows + len(made) - 1, rows - 1, -1):
-        if value in last:
-            for operand in made[value - rows][1:]:
-                last.setdefault(operand, value)
-    slot, free, scratch = {value: value for value in range(rows)}, list[int](), 0
+def _assign_slots(operations: list[_Made], rows: int, outputs: list[int]) -> Program:
+    """Return the program without unused operations. A value reuses the slot of one that is no longer needed."""
+    last_use = dict.fromkeys(outputs, rows + len(operations))
+    for value in range(rows + len(operations) - 1, rows - 1, -1):
+        if value in last_use:
+            for operand in operations[value - rows][1:]:
+                last_use.setdefault(operand, value)
+    slot, free_slots, scratch = {value: value for value in range(rows)}, list[int](), 0
     steps = []
-    for value in range(rows, rows + len(made)):
-        if value not in last:
+    for value in range(rows, rows + len(operations)):
+        if value not in last_use:
             continue
-        operation, a, b = made[value - rows]
-        free += [slot[operand] for operand in (a, b) if operand >= rows and last[operand] == value]
-        if not free:
-            free, scratch = [rows + scratch], scratch + 1
-        slot[value] = free.pop()
+        operation, a, b = operations[value - rows]
+        free_slots += [slot[operand] for operand in (a, b) if operand >= rows and last_use[operand] == value]
+        if not free_slots:
+            free_slots, scratch = [rows + scratch], scratch + 1
+        slot[value] = free_slots.pop()
         steps.append((operation, slot[a], slot[b], slot[value]))
-    return Program(tuple(steps), tuple(slot[value] for value in wanted), scratch)
+    return Program(tuple(steps), tuple(slot[value] for value in outputs), scratch)
 
 
-def _pairwise(lines: list[int]) -> list[tuple[int, int]]:
+def _pairwise(wires: list[int]) -> list[tuple[int, int]]:
     """Return the comparators (low, high) of the pairwise sorting network.
 
-    It has as many as Batcher's network, but fewer remain where only some order statistics are wanted.
+    It has as many comparators as Batcher's network, but fewer remain where only some order statistics are wanted.
     Parberry, "The pairwise sorting network", Parallel Processing Letters 2, 1992.
     """
-    if len(lines) < 2:
+    if len(wires) < 2:
         return []
-    small, large = lines[::2], lines[1::2]
-    pairs = [*zip(small, large, strict=False), *_pairwise(small), *_pairwise(large)]
-    step = 1 << (len(lines) - 1).bit_length() >> 2
+    low_wires, high_wires = wires[::2], wires[1::2]
+    pairs = [*zip(low_wires, high_wires, strict=False), *_pairwise(low_wires), *_pairwise(high_wires)]
+    step = 1 << (len(wires) - 1).bit_length() >> 2
     while step:
-        pairs += zip(large, small[step:], strict=False)
+        pairs += zip(high_wires, low_wires[step:], strict=False)
         step >>= 1
     return pairs
 
 
-def _peel_extremes(lines: list[int]) -> list[tuple[int, int]]:
-    """Return comparators (low, high) that find the smallest and the largest line, then those of the rest, and so on.
+def _peel_extremes(wires: list[int]) -> list[tuple[int, int]]:
+    """Return comparators (low, high) that find the minimum and the maximum, then those of the rest, and so on.
 
-    For few order statistics at either end, fewer of them remain than of a network that divides the lines.
+    If only a few order statistics at either end are wanted, this needs fewer comparators than divide and conquer.
     """
     pairs: list[tuple[int, int]] = []
-    while len(lines) > 1:
-        half = len(lines) // 2
-        pairs += zip(lines[:half], lines[::-1], strict=False)
-        small, large = lines[: len(lines) - half], lines[half:][::-1]
-        while len(small) > 1:
-            pairs += zip(small[::2], small[1::2], strict=False)
-            pairs += zip(large[1::2], large[::2], strict=False)
-            small, large = small[::2], large[::2]
-        lines = lines[1:-1]
+    while len(wires) > 1:
+        half = len(wires) // 2
+        pairs += zip(wires[:half], wires[::-1], strict=False)
+        low_wires, high_wires = wires[: len(wires) - half], wires[half:][::-1]
+        while len(low_wires) > 1:
+            pairs += zip(low_wires[::2], low_wires[1::2], strict=False)
+            pairs += zip(high_wires[1::2], high_wires[::2], strict=False)
+            low_wires, high_wires = low_wires[::2], high_wires[::2]
+        wires = wires[1:-1]
     return pairs

@@ -1,4 +1,4 @@
-"""What a task tells the others in the mixed model, and what an attacker may forge."""
+"""The summary that a task sends to the others in the mixed model, and the forgeries of an attacker."""
 
 from __future__ import annotations
 
@@ -16,38 +16,41 @@ Relay = Literal["honest", "drop", "equivocate", "select"]
 
 
 class Summary(NamedTuple):
-    """The negative log-likelihood of a task's rows as the quadratic form (w'Hw - 2 h'w + squares) / 2.
+    """A task's sufficient statistics: its negative log-likelihood as the form (w'Hw - 2 h'w + squares) / 2.
 
     For least squares that is exact: H = X'X, h = X'y and squares = y'y. For classes and counts it is an expansion at
     the task's current model.
     """
 
     curvature: Mat
-    """(d, d) H, symmetric."""
+    """The symmetric matrix H, of shape (d, d)."""
     linear: Vec
-    """(d,) h."""
+    """The vector h, of shape (d,)."""
     squares: float
-    """The sum of the squared targets; 0 for classes and counts."""
+    """The sum of the squared targets, or 0 for classes and counts."""
     rows: int
     dispersion_sums: Vec = np.zeros(0)
-    """What the task says about the dispersion of counts or of groups of rows; see ``dmtl._mixed.dispersion``."""
+    """The task's statistics for the dispersion of counts or of groups of rows; see ``dmtl._mixed.dispersion``."""
 
 
 class Forgery(NamedTuple):
-    """How a Byzantine rank falsifies its summaries."""
+    """The changes by which a Byzantine rank falsifies its summaries."""
 
     shift: Vec
-    """(d,) What it adds to the model that it claims."""
+    """The vector (d,) that the rank adds to the model that its summary implies."""
     weight: float = 1.0
-    """The factor of its curvature and of its number of rows."""
+    """The factor by which the rank multiplies its curvature and its number of rows."""
     keeps_noise: bool = False
-    """Whether the shift starts from its own rows' model. Otherwise it starts from the mean of the population."""
+    """Whether the shift starts from the model of the rank's own rows.
+
+    Otherwise it starts from the mean of the population.
+    """
     stiffness: float = 0.0
-    """Further curvature along the shift alone, in units of its mean curvature."""
+    """The extra curvature in the direction of the shift, in units of the summary's mean curvature."""
     rewrite: Callable[[Summary, Vec], Summary] | None = None
     """A user's function of the true summary and the mean of the population, which replaces all of the above."""
     withheld: frozenset[int] = frozenset()
-    """The honest ranks whose records it does not pass on if it relays only some."""
+    """The honest ranks whose records the attacker does not pass on, if it relays selectively."""
 
 
 class Rehearsal(ABC):
@@ -60,13 +63,13 @@ class Rehearsal(ABC):
     honest: tuple[int, ...]
     """The n honest ranks on which forgeries are tried."""
     mean: Vec
-    """(d,) Of the population."""
+    """The mean model (d,) of the population."""
     curvature: Mat
-    """(d, d) Of an average task."""
+    """The curvature (d, d) of an average task."""
     is_slope: Mask
-    """(d,)"""
+    """A mask (d,) of the parameters that are slopes, and not intercepts."""
     deviations: Mat
-    """(n, d) How the rows of each honest task would move the mean under a wide prior."""
+    """The shifts (n, d) from the mean that the rows of each honest task would cause under a wide prior."""
 
     @abstractmethod
     def measure_harm(self, forgeries: Mapping[int, Forgery]) -> float:
@@ -74,10 +77,13 @@ class Rehearsal(ABC):
 
 
 class Conduct(NamedTuple):
-    """What a Byzantine rank does in the gossip of summaries."""
+    """The behaviour of a Byzantine rank in the gossip of summaries."""
 
     forge: Callable[[Rehearsal, int], Mapping[int, Forgery]]
-    """From a rehearsal and the seed to the forgeries of all colluders."""
+    """A function of a rehearsal and the seed that returns the forgeries of all colluders."""
     relay: Relay
-    """With 'drop' it relays only its colluders' records, and with 'select' all but those that its forgery names. With
-    'equivocate' its neighbours get different ones."""
+    """The way in which the rank relays records.
+
+    With 'drop' it relays only its colluders' records, and with 'select' all but those that its forgery names. With
+    'equivocate' its neighbours get different summaries from it.
+    """

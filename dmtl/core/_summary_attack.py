@@ -67,7 +67,7 @@ class SufficientStatistics:
         Parameters
         ----------
         change : float or array_like of shape (d,)
-            What is added to the model.
+            The change that is added to the model.
 
         Returns
         -------
@@ -103,7 +103,7 @@ class SummaryAttack(Attack):
 
     @default
     def relay(self) -> str:
-        """What it does with the summaries of honest ranks: ``"honest"`` passes them on, and ``"drop"`` does not.
+        """The attacker's treatment of honest ranks' summaries: ``"honest"`` passes them on, and ``"drop"`` does not.
 
         With ``"equivocate"`` it passes them on, and gives every second neighbour its true summary.
         """
@@ -125,7 +125,7 @@ class SummaryAttack(Attack):
         Returns
         -------
         SufficientStatistics
-            What is sent in place of `summary`.
+            The forgery that is sent in place of `summary`.
         """
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
@@ -149,8 +149,8 @@ class SummaryAttack(Attack):
 
     def _conduct_with_summaries(self) -> Conduct:
         relay: Any = self.relay
-        allowed = [name for name in get_args(Relay) if name != "select"]  # which needs the search of 'forge'
-        if relay not in allowed:
+        allowed_relays = [name for name in get_args(Relay) if name != "select"]  # 'select' needs the search of 'forge'.
+        if relay not in allowed_relays:
             raise ConfigError(f"{type(self).__name__} has relay={relay!r}. Give 'honest', 'drop' or 'equivocate'.")
         return Conduct(self._list_forgeries, relay)
 
@@ -159,16 +159,16 @@ class SummaryAttack(Attack):
         return {rank: Forgery(no_shift, rewrite=partial(self._rewrite, rank, seed)) for rank in rehearsal.colluders}
 
     def _rewrite(self, rank: int, seed: int, true: Summary, population: Vec) -> Summary:
-        """Return the forged summary. What the public form does not show stays true."""
-        shown = SufficientStatistics(
+        """Return the summary that ``forge`` produces. Fields that ``SufficientStatistics`` lacks keep their values."""
+        public_summary = SufficientStatistics(
             rank=rank, curvature=true.curvature.copy(), linear=true.linear.copy(), squares=true.squares, rows=true.rows
         )
-        forged: Any = self.forge(shown, population.copy(), stream(seed, Purpose.COLLUSION))
+        forgery: Any = self.forge(public_summary, population.copy(), stream(seed, Purpose.COLLUSION))
         try:
-            curvature = np.asarray(forged.curvature, np.float64).reshape(true.curvature.shape)
-            linear = np.asarray(forged.linear, np.float64).reshape(true.linear.shape)
-            squares = float(forged.squares)
-            return true._replace(curvature=curvature, linear=linear, squares=squares, rows=int(float(forged.rows)))
+            curvature = np.asarray(forgery.curvature, np.float64).reshape(true.curvature.shape)
+            linear = np.asarray(forgery.linear, np.float64).reshape(true.linear.shape)
+            squares = float(forgery.squares)
+            return true._replace(curvature=curvature, linear=linear, squares=squares, rows=int(float(forgery.rows)))
         except (AttributeError, TypeError, ValueError, OverflowError) as error:
             raise ConfigError(
                 f"{type(self).__name__}.forge has returned no summary of {len(true.linear)} parameters ({error}). "

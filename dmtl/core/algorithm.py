@@ -133,7 +133,7 @@ class Algorithm(Method, Generic[S]):
         return 1, task.dim
 
     def _message_folds(self) -> int:
-        """Return the number of folds of a message laid out as that of 'empirical-bayes'; otherwise 0."""
+        """Return the number of folds of a message laid out like that of 'empirical-bayes', or else 0."""
         return 0
 
     def message_votes(self, task: Task) -> int:
@@ -210,7 +210,7 @@ class Algorithm(Method, Generic[S]):
         return (state.x,)
 
     def meanwhile(self, state: S, task: Task, view: View) -> S:
-        """Compute what does not depend on this round's messages, while they are in transit.
+        """Do the work that does not depend on this round's messages, while they are in transit.
 
         A driver may skip this call, so `step` must then do the same work.
 
@@ -333,13 +333,13 @@ class Algorithm(Method, Generic[S]):
 
     @default
     def _payload(self) -> Payload:
-        """What its messages are. A method that uses the spectrum of the graph sends parts of exact sums."""
+        """The content of the messages. A method that uses the spectrum of the graph sends parts of exact sums."""
         return Payload.OTHER if Needs.STATIC in self.needs else Payload.MODELS
 
     def _read_models(self, state: S, messages: Block, view: View) -> Mat | None:
-        """Return the neighbours' models (k_in, d) for which this round's messages stand, or None if they are none.
+        """Return the neighbours' models (k_in, d) that this round's messages represent, or None if they hold none.
 
-        It is not asked of a method whose payload is ``OTHER``. By default the first vector begins with the model.
+        This is not called for a method whose payload is ``OTHER``. By default the first vector begins with the model.
         """
         length = len(state.x)
         return messages[:, 0, :length] if messages.shape[2] >= length else None
@@ -349,7 +349,7 @@ class Algorithm(Method, Generic[S]):
         return models
 
     def _finish(self, state: S, task: Task) -> S:
-        """Return the final state of a run that ends here, even ahead of time; the same object if nothing is left."""
+        """Return the final state of a run that ends now, even early. It is ``state`` itself if no work is left."""
         return state
 
     def _get_iterate(self, state: S) -> Vec:
@@ -357,36 +357,37 @@ class Algorithm(Method, Generic[S]):
         return state.x
 
     def _joint_rounds(self) -> type[JointRounds] | None:
-        """Return what takes the rounds of all nodes of a process at once, or None if each node takes its own."""
+        """Return the class that steps all local nodes together, or None if each node steps by itself."""
         return None
 
     def _count_trial_rounds(self, task: Task, is_warm: bool) -> int:
-        """Return the rounds after which ``--tune`` can judge a setting, or 0 if it must converge first."""
+        """Return the number of rounds after which ``--tune`` can judge a setting, or 0 if a trial must converge."""
         return 0
 
     def _count_messages(self, rounds: int) -> int:
-        """Return how many messages a link that is always active carries in so many rounds."""
+        """Return the number of messages that an always active link carries in ``rounds`` rounds."""
         return rounds
 
     def _shorten_final(self, state: S) -> S | None:
-        """Return the state to store beside the model's file, without what only that file needs.
+        """Return the final state to store beside the model file, without the parts that only the model file needs.
 
-        It is None for a state that was stored in this way and has not changed, so that both files stay as they are.
+        The result is None for a state that was stored in this way and has not changed, so that both files stay as they
+        are.
         """
         return state
 
     def _prepare(self, tasks: Sequence[Task]) -> None:
-        """Do at once what ``init`` would do for each of these tasks, which have one class and one width."""
+        """Do the work of ``init`` for all these tasks at once. They have the same class and the same width."""
 
     def _resume(self, states: Mapping[int, S], gather: GatherHashes) -> None:
-        """Take note of the saved states of the ranks of this process. All processes call it before they go on."""
+        """Register the saved states of this process's ranks. All processes call this before they resume a run."""
 
     def _inference(self, state: S, task: Task) -> Inference | None:
         """Return population effects and uncertainties, or None if the method estimates none."""
         return None
 
     def _get_caution(self, state: S) -> Caution:
-        """Return why the rank has limited the move of its model, if no inference says so."""
+        """Return the reason why the rank has limited the move of its model, if no ``Inference`` records it."""
         return Caution.UNSTATED
 
     def evaluate(self, state: S, task: Task) -> Mapping[str, float]:
@@ -424,7 +425,7 @@ class Algorithm(Method, Generic[S]):
         return {}
 
     def message_task(self, state: S, task: Task) -> Task:
-        """Return the task whose models the vectors of a message are. Screens and attacks work with that task.
+        """Return the task of which the vectors of a message are models. Screens and attacks work with that task.
 
         Parameters
         ----------

@@ -49,12 +49,12 @@ class Attack(Component, ABC):
 
     @default
     def rushing(self) -> bool:
-        """Whether it receives this round's messages before it sends. Otherwise it knows those of the last round."""
+        """Whether the attacker receives this round's messages before it sends. Otherwise it knows the last round's."""
         return False
 
     @default
     def knowledge(self) -> str:
-        """What the attacker must know.
+        """The knowledge that the attacker needs.
 
         It is ``"own"`` (its own state), ``"neighbours"`` (their last messages), ``"rushing"`` (their current messages)
         or ``"omniscient"`` (all data and the screen).
@@ -97,11 +97,11 @@ class Attack(Component, ABC):
 
     @property
     def _alters_messages(self) -> bool:
-        """Whether it has any effect on a method that sends no summaries."""
+        """Whether the attack has any effect on a method that sends no summaries."""
         return True
 
     def _conduct_with_summaries(self) -> Conduct | None:
-        """Return how it forges the summaries of 'mixed-model', or None if it only corrupts the messages."""
+        """Return the attack's way of forging the summaries of 'mixed-model', or None if it only corrupts messages."""
         return None
 
     @abstractmethod
@@ -124,7 +124,7 @@ class Attack(Component, ABC):
         Returns
         -------
         messages : ndarray of shape (k_out, f, d)
-            What is sent in place of `outbox`.
+            The messages that are sent in place of `outbox`.
         memory : NamedTuple
             The next state.
         """
@@ -137,12 +137,12 @@ class ProtocolAttack(Attack):
 
     @default
     def breaks_off(self) -> bool:
-        """Whether it stops sending to and receiving from its targets afterwards."""
+        """Whether the attacker stops sending to and receiving from its targets afterwards."""
         return False
 
     @default
     def aside(self) -> bool:
-        """Whether it sends the silence unchanged, and the malformed buffers to all ranks on the control channel."""
+        """Whether silence is sent unchanged, and the malformed buffers go to all ranks on the control channel."""
         return False
 
     @abstractmethod

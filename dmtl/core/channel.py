@@ -1,13 +1,13 @@
-"""What links do to messages: compression, delay, loss, and links that are inactive in some rounds.
+"""The effects of links on messages: compression, delay, loss, and links that are inactive in some rounds.
 
 A node applies all of this itself, to what it sends and to what it receives. Transports only carry rows of a fixed size.
-A run therefore has the same bits on MPI and in the simulator, and every checkpoint includes the messages in transit.
+A run is therefore bitwise equal on MPI and in the simulator, and every checkpoint includes the messages in transit.
 
 *Sending.* After an attack has replaced the honest messages, the compressor encodes them as 32-bit words.
 
-*Receiving.* The messages are decoded. Each row is then replaced by an older message or by silence if the link's
-conditions say so. ``receive`` is a pure function of the messages and the state: a rushing attacker calls it before it
-sends, to see its neighbours' messages, and ``Node.step`` calls it again.
+*Receiving.* The messages are decoded. Each row is then replaced by an older message, or marked as missing, if the
+link's conditions say so. ``receive`` is a pure function of the messages and the state: a rushing attacker calls it
+before it sends, to see its neighbours' messages, and ``Node.step`` calls it again.
 
 *Error feedback.* A compressor with feedback encodes the difference from a copy that both ends of a link hold, and both
 add the decoded difference to that copy, as in CHOCO-Gossip. The two copies stay equal only if no message is missing, so
@@ -67,11 +67,11 @@ class Links(NamedTuple):
     """The links of one rank in one round of a time-varying graph."""
 
     weights: Vec
-    """The mixing weights (1 + k_in,), its own first. They sum to one, and inactive links have 0."""
+    """The mixing weights (1 + k_in,), the rank's own first. They sum to one, and inactive links have 0."""
     receives: Mask
-    """Which sources send to it, of shape (k_in,)."""
+    """A mask (k_in,) of the sources that send to the rank."""
     sends: Mask
-    """Which targets it sends to, of shape (k_out,)."""
+    """A mask (k_out,) of the targets to which the rank sends."""
 
 
 class LinkSchedule(ABC):
@@ -118,7 +118,7 @@ class ChannelState(NamedTuple):
 
 
 class Channel:
-    """One rank's ends of its links. It is stateless: what changes from round to round is in a ``ChannelState``.
+    """One rank's ends of its links. It is stateless: everything that changes between rounds is in a ``ChannelState``.
 
     Parameters
     ----------
@@ -127,7 +127,7 @@ class Channel:
     shape : tuple of int
         The number ``f`` of vectors in a message, and their length ``d``.
     dtype : dtype, default=numpy.float64
-        Their precision.
+        The precision of the vectors.
     age : callable, optional
         Returns the age of the message that arrives in a round over a link, or -1 if it is lost.
     reach : int, default=0
@@ -185,11 +185,11 @@ class Channel:
 
     def resized(self, shape: tuple[int, int], dtype: DTypeLike) -> Channel:
         """Return a channel over the same links for vectors of another shape and type."""
-        resized = copy(self)
-        resized.shape = shape
-        resized.dtype = np.dtype(dtype)
-        resized.size = self.compressor.size(shape[1], resized.dtype) if self.compressor else 0
-        return resized
+        channel = copy(self)
+        channel.shape = shape
+        channel.dtype = np.dtype(dtype)
+        channel.size = self.compressor.size(shape[1], channel.dtype) if self.compressor else 0
+        return channel
 
     @property
     def format(self) -> tuple[tuple[int, int], np.dtype[Any]]:
@@ -206,18 +206,20 @@ class Channel:
     def start(self, silent: Block) -> ChannelState:
         """Return the state before round 0. ``silent`` (k_in, f, d) is a block of missing messages."""
         (f, q), dtype = self.format
-        sent = np.zeros((len(self.view.targets), f, q), dtype) if self.rushes else None
+        last_messages = np.zeros((len(self.view.targets), f, q), dtype) if self.rushes else None
         copies: Copies | tuple[()] = ()
         if self.compressor:
             # The copies of sent vectors start empty, because only the first outbox shows whether targets differ.
-            empty = np.zeros((0, *self.shape), self.dtype)
-            sources = len(self.view.sources)
-            theirs = np.zeros((sources, *self.shape), self.dtype) if self.compressor.feedback else empty
-            copies = Copies(empty, empty, theirs, empty)
-        return ChannelState((silent,) * self.reach, sent, copies)
+            empty_block = np.zeros((0, *self.shape), self.dtype)
+            source_count = len(self.view.sources)
+            source_copies = (
+                np.zeros((source_count, *self.shape), self.dtype) if self.compressor.feedback else empty_block
+            )
+            copies = Copies(empty_block, empty_block, source_copies, empty_block)
+        return ChannelState((silent,) * self.reach, last_messages, copies)
 
     def weights(self, view: View) -> View:
-        """Return a view with the mixing weights of its round."""
+        """Return a copy of a view with the mixing weights of its round, or the view itself on a static graph."""
         if self.schedule is None:
             return view
         return view._replace(weights=self.schedule.row(view.rank, view.round).weights.astype(self.dtype))
@@ -237,14 +239,14 @@ class Channel:
         if self.compressor is not None:
             inbox, copies = self._decompress_inbox(inbox, state.copies, view.round)
             state = state._replace(copies=copies)
-        arrived = inbox
+        undelayed_inbox = inbox
         if self.age is not None or self.schedule is not None:
             ages = self._find_ages(view)
             if ages.any():
                 inbox = delayed(inbox, ages, state.past)
         if self.reach:
             # Keep the messages before any delay or loss, because a later round takes its late messages from here.
-            state = state._replace(past=(*state.past[1:], arrived.messages.copy()))
+            state = state._replace(past=(*state.past[1:], undelayed_inbox.messages.copy()))
         return inbox, state
 
     def mix(self, mixer: Mixer, state: ChannelState) -> Mix:
@@ -254,7 +256,7 @@ class Channel:
         return Damped(mixer, state.copies.sent[0], state.copies.own[0], self.gamma)
 
     def end_round(self, state: ChannelState) -> ChannelState:
-        """Drop from the state what is needed only within a round."""
+        """Return the state without the exact sent vectors, which are needed only within a round."""
         if not isinstance(state.copies, Copies):
             return state
         return state._replace(copies=state.copies._replace(sent=state.copies.sent[:0]))
@@ -263,7 +265,10 @@ class Channel:
         return find_layout(value, count_nodes(self.view.rank))
 
     def _find_ages(self, view: View) -> Integers:
-        """Return the age on each link. It follows from round and link, so no rank has to tell another what was lost."""
+        """Return the age of the message on each link, or -1 if it is lost.
+
+        Ages are a function of round and link, so ranks need not communicate about lost messages.
+        """
         links = self._find_layout(view.sources)
         if self.age is None or not links.total:
             ages = np.zeros(links.total, np.int64)
@@ -280,14 +285,14 @@ class Channel:
         """Compress an outbox, and return it with the updated copies."""
         assert isinstance(copies, Copies)
         # A Byzantine rank compresses its honest vectors too, because they are part of its own average.
-        sent = np.array(outbox.common, self.dtype, like=self.view.weights).reshape(-1, *self.shape)
-        packed, own = self._compress(sent, copies.own, round)
-        copies = copies._replace(own=own, sent=sent)
-        common = tuple(packed[0]) if len(packed) else ()
+        exact_vectors = np.array(outbox.common, self.dtype, like=self.view.weights).reshape(-1, *self.shape)
+        packed, own_copy = self._compress(exact_vectors, copies.own, round)
+        copies = copies._replace(own=own_copy, sent=exact_vectors)
+        packed_common = tuple(packed[0]) if len(packed) else ()
         if outbox.edges is None:
-            return Outbox(common), copies
-        packed_edges, edges = self._compress(outbox.edges, copies.edges, round)
-        return Outbox(common, packed_edges), copies._replace(edges=edges)
+            return Outbox(packed_common), copies
+        packed_edges, edge_copies = self._compress(outbox.edges, copies.edges, round)
+        return Outbox(packed_common, packed_edges), copies._replace(edges=edge_copies)
 
     def _compress(self, messages: Block, copies: Block, round: int) -> tuple[NDArray[Any], Block]:
         """Compress m messages (m, f, d) into words (m, 1, q), and return these with the updated copies (m, f, d)."""
@@ -300,23 +305,23 @@ class Channel:
         f, d = self.shape
         residual = vectors
         if self.compressor.feedback:
-            known = layout.flatten(copies)
+            shared_copies = layout.flatten(copies)
             # The state before this round must not be modified.
-            known = known.copy() if len(known) else np.zeros_like(vectors)
-            residual = vectors - known
+            shared_copies = shared_copies.copy() if len(shared_copies) else np.zeros_like(vectors)
+            residual = vectors - shared_copies
         # The random stream depends on the sender and the round, so the receiver can recreate it.
         senders = layout.repeat(self.view.rank)
         rounds = np.full(len(senders), round)
-        encoded = self.compressor.pack(np.ascontiguousarray(residual).reshape(-1, d), self._rng(senders, rounds))
-        # The bytes are aligned to the end of the words, so that the last word can never look like silence.
-        packed.view(np.uint8).reshape(len(vectors), -1)[:, -f * self.size :] = encoded.reshape(len(vectors), -1)
-        # Silence must be restored, because compression would turn it into an ordinary vector.
+        encoded_bytes = self.compressor.pack(np.ascontiguousarray(residual).reshape(-1, d), self._rng(senders, rounds))
+        # The bytes are aligned to the end of the words, so that the last word never looks like a missing message.
+        packed.view(np.uint8).reshape(len(vectors), -1)[:, -f * self.size :] = encoded_bytes.reshape(len(vectors), -1)
+        # The marker of a missing message must be restored, because compression would turn it into an ordinary vector.
         is_silent = find_silent(vectors)
         packed[is_silent] = 0
         packed[is_silent, 0, -1] = silence(_WORD)
         if self.compressor.feedback:  # The receiver adds the decoded difference to its copy, and so does the sender.
-            self._decompress(packed, known, np.flatnonzero(~find_silent(packed)), senders, rounds)
-            copies = layout.unflatten(known)
+            self._decompress(packed, shared_copies, np.flatnonzero(~find_silent(packed)), senders, rounds)
+            copies = layout.unflatten(shared_copies)
         return layout.unflatten(packed), copies
 
     def _decompress_inbox(self, inbox: Inbox, copies: Copies | tuple[()], round: int) -> tuple[Inbox, Copies]:
@@ -325,21 +330,21 @@ class Channel:
         layout = self._find_layout(inbox.flat)
         links = layout.tail
         block = np.zeros((layout.total, *self.shape), self.dtype)
-        local = copies.sent if self.gamma is None or not len(copies.own) else copies.own
-        if len(local):
-            block[layout.starts] = rows_of(local[-1], len(layout.starts))
+        local_vectors = copies.sent if self.gamma is None or not len(copies.own) else copies.own
+        if len(local_vectors):
+            block[layout.starts] = rows_of(local_vectors[-1], len(layout.starts))
         packed = links.flatten(inbox.messages)
         ages = links.flatten(inbox.age).copy()
-        theirs = links.flatten(copies.theirs).copy()
+        source_copies = links.flatten(copies.theirs).copy()
         is_missing = find_silent(packed) | (ages < 0)
         # The copies of links on which nothing arrived stay unchanged on both ends.
         rows = np.flatnonzero(~is_missing)
         # A late message was encoded with the stream of an earlier round.
-        decoded = self._decompress(packed, theirs, rows, links.flatten(self.view.sources), round - ages)
-        block[layout.tail_entries[rows]] = decoded
+        decoded_messages = self._decompress(packed, source_copies, rows, links.flatten(self.view.sources), round - ages)
+        block[layout.tail_entries[rows]] = decoded_messages
         block[layout.tail_entries[is_missing], -1, -1] = silence(self.dtype)
-        if len(theirs):
-            copies = copies._replace(theirs=links.unflatten(theirs))
+        if len(source_copies):
+            copies = copies._replace(theirs=links.unflatten(source_copies))
         return inbox_of(layout.unflatten(block), links.unflatten(ages)), copies
 
     def _decompress(
@@ -351,29 +356,32 @@ class Channel:
         """
         assert self.compressor is not None
         f, d = self.shape
-        decoded = np.empty((len(rows), f, d), self.dtype)
+        messages = np.empty((len(rows), f, d), self.dtype)
         if not len(rows):
-            return decoded
-        raw = packed.reshape(len(packed), -1).view(np.uint8)[:, -f * self.size :]
+            return messages
+        raw_bytes = packed.reshape(len(packed), -1).view(np.uint8)[:, -f * self.size :]
         # A plain generator is the stream of one sender, so a single node then decodes message by message.
         step = 1 if self.compressor.draws and not count_nodes(self.view.rank) else len(rows)
         for start in range(0, len(rows), step):
-            part = rows[start : start + step]
-            rng = (self._rng(senders[part], rounds[part]),) if self.compressor.draws else ()
-            vectors = self.compressor.unpack(raw[part].reshape(-1, self.size), d, self.dtype, *rng)
-            decoded[start : start + step] = vectors.reshape(step, f, d)
+            chunk_rows = rows[start : start + step]
+            rng = (self._rng(senders[chunk_rows], rounds[chunk_rows]),) if self.compressor.draws else ()
+            vectors = self.compressor.unpack(raw_bytes[chunk_rows].reshape(-1, self.size), d, self.dtype, *rng)
+            messages[start : start + step] = vectors.reshape(step, f, d)
         if len(copies):
-            decoded = copies[rows] + decoded
-            copies[rows] = decoded
+            messages = copies[rows] + messages
+            copies[rows] = messages
             # Both ends reset a copy that is not finite, so they agree without a further message.
-            copies[rows[~np.isfinite(decoded).all(axis=(1, 2))]] = 0
-        return decoded.astype(self.dtype, copy=False)
+            copies[rows[~np.isfinite(messages).all(axis=(1, 2))]] = 0
+        return messages.astype(self.dtype, copy=False)
 
     def _rng(self, senders: Integers, rounds: Integers) -> np.random.Generator | None:
-        """Return the stream of one sender's messages or, in a batch, a stream for each vector of the messages."""
+        """Return the compressor's random generator, or None if it draws no random numbers.
+
+        On a single node it is the stream of one sender's messages. In a batch, each vector has its own stream.
+        """
         if self.compressor is None or not self.compressor.draws:
             return None
         if not count_nodes(self.view.rank):
             return stream(self.view.seed, Purpose.COMPRESSION, int(senders[0]), int(rounds[0]))
-        by_vector: list[Any] = [Batched(values.repeat(self.shape[0])) for values in (senders, rounds)]
-        return stream(self.view.seed, Purpose.COMPRESSION, *by_vector)
+        vector_keys: list[Any] = [Batched(values.repeat(self.shape[0])) for values in (senders, rounds)]
+        return stream(self.view.seed, Purpose.COMPRESSION, *vector_keys)

@@ -34,7 +34,7 @@ class DmtlError(Exception):
     Attributes
     ----------
     exit_code : int
-        What the command line returns for this error.
+        The exit code of the command line for this error.
     advice : tuple
         The settings that the message proposes, each with a ``setting`` such as ``"data.drop"`` and a ``value``.
 
@@ -50,7 +50,7 @@ class DmtlError(Exception):
 
     exit_code = 1
     _unknown_name: tuple[str, tuple[str, ...]] | None = None
-    """The name that was not found and the allowed ones, from which the command line proposes a respelling."""
+    """The name that was not found and the allowed ones, from which the command line proposes a correction."""
 
     @property
     def advice(self) -> tuple[tuple[str, object], ...]:
@@ -143,14 +143,14 @@ class ResultsError(DmtlError, OSError):
     exit_code = 5
 
 
-def unknown(what: str, got: str, allowed: Iterable[str]) -> ConfigError:
-    """Create the error for an unknown name, which suggests the closest match and lists all allowed names."""
-    # Sorted, so that all ranks make the same text and one of them can print it for all.
-    names = sorted(allowed)
+def unknown(kind: str, name: str, allowed_names: Iterable[str]) -> ConfigError:
+    """Create the error for an unknown ``name`` of some ``kind``. It suggests the closest match and lists all names."""
+    # The names are sorted, so that all ranks produce the same text and one of them can print it for all.
+    names = sorted(allowed_names)
     from difflib import get_close_matches  # It is imported late, because every rank loads this module.
 
-    near = get_close_matches(got, names, n=1)
-    hint = f" Did you mean {near[0]!r}?" if near else ""
-    error = ConfigError(f"unknown {what} {got!r}.{hint} Allowed: {', '.join(names) or 'none'}.")
-    error._unknown_name = (got, tuple(names))
+    close_matches = get_close_matches(name, names, n=1)
+    hint = f" Did you mean {close_matches[0]!r}?" if close_matches else ""
+    error = ConfigError(f"unknown {kind} {name!r}.{hint} Allowed: {', '.join(names) or 'none'}.")
+    error._unknown_name = (name, tuple(names))
     return error

@@ -58,7 +58,7 @@ class Exchange(ABC):
     """
 
     stale: bool = False
-    """Whether it may deliver messages of earlier rounds."""
+    """Whether the transport may deliver messages of earlier rounds."""
 
     @abstractmethod
     def send(self, outbox: Outbox) -> None:
@@ -97,7 +97,7 @@ class Exchange(ABC):
         """
 
     def drain(self) -> None:  # noqa: B027
-        """Discard whatever lost neighbours still send."""
+        """Discard any messages that still arrive from neighbours whose links were given up."""
 
     def leave(self) -> None:  # noqa: B027
         """Finish the exchange without collective calls, because a neighbour may be dead."""

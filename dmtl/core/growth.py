@@ -34,7 +34,7 @@ class Growth:
         self._least = inf
 
     def is_calm(self, loss: float) -> bool:
-        """Record a loss and return True if it is below the limit. Otherwise the caller must pass it to ``check``."""
+        """Record a loss if it is below the limit, and return whether it is. If not, the caller must call ``check``."""
         limit = _LIMIT_FACTOR * max(1.0, loss) if self._limit is None else self._limit
         if loss < limit:
             self._limit = limit
@@ -49,7 +49,7 @@ class Growth:
         run.
         """
         view = state.view
-        last = self._last
+        last_loss = self._last
         self._last = loss
         if self._limit is None:
             self._limit = _LIMIT_FACTOR * max(1.0, loss)
@@ -57,7 +57,7 @@ class Growth:
             self._least = inf
             return
         self._least = min(self._least, loss)
-        if loss >= _GROWTH_FACTOR * self._least or (view.round >= self._rounds and loss > last):
+        if loss >= _GROWTH_FACTOR * self._least or (view.round >= self._rounds and loss > last_loss):
             raise DivergedError(
                 f"rank {view.rank} diverged in round {view.round}: {self._algorithm} made a model whose loss "
                 f"has grown to {loss:.0e}. Lower the step size, or scale the features."

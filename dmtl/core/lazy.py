@@ -15,35 +15,38 @@ __all__ = ["is_instance_of", "lazy"]
 
 
 def is_instance_of(value: object, path: str) -> bool:
-    """Return whether a value is of the class ``module:name``, which has no instances unless its module is loaded."""
+    """Return whether a value is an instance of the class at ``module:name``, without importing the module.
+
+    The class has no instances unless its module is already loaded.
+    """
     module, _, name = path.partition(":")
     return module in sys.modules and isinstance(value, getattr(sys.modules[module], name))
 
 
 def lazy(
-    package: str, components: Mapping[str, Mapping[str, str]], **others: Iterable[str]
+    package: str, components: Mapping[str, Mapping[str, str]], **names_by_module: Iterable[str]
 ) -> tuple[Callable[[str], Any], Callable[[], list[str]], list[str]]:
     """Return ``__getattr__``, ``__dir__`` and ``__all__`` for a package.
 
     ``components`` maps each kind and command-line name to ``module:class``, the module being one of the package.
-    ``others`` are further names by module.
+    ``names_by_module`` lists the other names to export from each module.
     """
-    modules = {name: module for module, names in others.items() for name in names}
+    modules = {name: module for module, names in names_by_module.items() for name in names}
     for paths in components.values():
         # The class name is enough: a command-line name such as ``trimmed-mean`` is no attribute.
         modules |= {name: module for module, _, name in (path.partition(":") for path in paths.values())}
     get_former = vars(sys.modules[package]).get("__getattr__")  # The loader of a package with former names sets it.
 
-    def load(name: str) -> Any:
+    def load_name(name: str) -> Any:
         if name not in modules and get_former:
             return get_former(name)
         if name not in modules:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
         value = getattr(import_module(f"{package}.{modules[name]}"), name)
-        setattr(sys.modules[package], name, value)  # so that the next use does not come here
+        setattr(sys.modules[package], name, value)  # The next access then skips this function.
         return value
 
-    def listed() -> list[str]:
+    def list_names() -> list[str]:
         return sorted({*vars(sys.modules[package]), *modules})
 
-    return load, listed, sorted(modules)
+    return load_name, list_names, sorted(modules)

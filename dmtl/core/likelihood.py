@@ -15,7 +15,7 @@ from dmtl.core.task import Task
 __all__ = ["LEVEL_VAR", "Expansion", "Likelihood"]
 
 LEVEL_VAR = 10.0
-"""The prior variance of the score of an average row. Shares of a class down to 0.2 % are within two deviations."""
+"""The prior variance of the score of an average row. Class shares down to 0.2 % are within two standard deviations."""
 
 
 class Expansion(NamedTuple):
@@ -56,7 +56,7 @@ class Likelihood(Task):
         return np.array([self.misfit(model) for model in models])
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
-        """Return the ``expansion`` with the weights (m,) of the ``_observations`` in place of its first factor."""
+        """Return the ``expansion`` with the weights (m,) of the rows of ``_observations`` as its first factor."""
         raise NotImplementedError
 
     def _compute_hessian(self, w: Vec) -> Mat:

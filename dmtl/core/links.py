@@ -46,7 +46,7 @@ class TimeVarying(Component, ABC):
         """
 
     def link_weights(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Vec | None:
-        """Return mixing weights of its own for the undirected links of a round.
+        """Return the schedule's own mixing weights for the undirected links of a round.
 
         Parameters
         ----------
@@ -74,18 +74,18 @@ class TimeVarying(Component, ABC):
 class Compressor(Component, ABC):
     """The base class of compressors, which encode vectors in fewer bytes.
 
-    Decoding must give the same bits on both ends of a link. The encoding must end with a floating-point number, so that
-    it cannot be mistaken for the marker of a missing message.
+    Decoding must give bitwise equal results on both ends of a link. The encoding must end with a floating-point number,
+    so that it cannot be mistaken for the marker of a missing message.
     """
 
     __slots__ = ()
 
     draws: ClassVar[bool] = False
-    """Whether it needs a random stream, which both ends of a link share."""
+    """Whether the compressor needs a random stream, which both ends of a link share."""
 
     @default
     def feedback(self) -> bool:
-        """Whether it uses error feedback: it encodes the difference from what the receiver already has."""
+        """Whether the compressor uses error feedback, and so encodes the difference from the receiver's copy."""
         return False
 
     @default
@@ -100,7 +100,7 @@ class Compressor(Component, ABC):
 
     @default
     def coarse(self) -> bool:
-        """Whether it discards so much of a message that momentum in the averages can amplify the error."""
+        """Whether the compressor discards so much of a message that momentum in the averages can amplify the error."""
         return self.step < 1
 
     @abstractmethod

@@ -61,7 +61,7 @@ def run(
     record : callable, optional
         Called with the state before round 0, after every `every` rounds, and at the end.
     every : int, default=1
-        The rounds between two calls of `record`. With 0, the interval is a tenth of the rounds so far.
+        The number of rounds between two calls of `record`. With 0, the interval is a tenth of the rounds so far.
     state : NodeState, optional
         The state from which to continue. By default the node starts afresh.
     stop : Stop, optional
@@ -107,14 +107,14 @@ def run(
     play = play or (play_rushing if node.rushing else play_round)
     is_done = node.algorithm.done
     round = state.view.round
-    terminated = is_done(state.model)
-    while round < stop.round and not terminated:
+    has_terminated = is_done(state.model)
+    while round < stop.round and not has_terminated:
         round += 1
         # A signal may interrupt the round, and then this is the last state that is complete.
         stop.state = state
         state = play(node, exchange, state)
-        terminated = is_done(state.model)
-        if record and (terminated or due(round, every, rounds)):
+        has_terminated = is_done(state.model)
+        if record and (has_terminated or due(round, every, rounds)):
             record(state)
     return state
 
@@ -135,11 +135,15 @@ def play_rushing(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
     return node.step(state, messages)
 
 
-def due(done: int, every: int, rounds: int) -> bool:
-    """Return whether to record the state after ``done`` of ``rounds`` rounds.
+def due(completed_rounds: int, every: int, rounds: int) -> bool:
+    """Return whether to record the state after ``completed_rounds`` of ``rounds`` rounds.
 
     ``every=0`` is for runs of unknown length: a record is due whenever the run has grown by a tenth.
     """
-    if done == rounds:
+    if completed_rounds == rounds:
         return True
-    return done % every == 0 if every else int(log(done) / _LOG_GROWTH) > int(log(max(done - 1, 1)) / _LOG_GROWTH)
+    return (
+        completed_rounds % every == 0
+        if every
+        else int(log(completed_rounds) / _LOG_GROWTH) > int(log(max(completed_rounds - 1, 1)) / _LOG_GROWTH)
+    )

@@ -73,7 +73,7 @@ def silent_rows(block: Block) -> list[int]:
 
 
 def find_silent(block: Block) -> Mask:
-    """Return which rows of ``block`` (k, f, d) hold no message."""
+    """Return a mask of the rows of ``block`` (k, f, d) that hold no message."""
     if not block.size:
         return np.zeros(len(block), bool)
     is_silent: Mask = block.reshape(len(block), -1)[:, -1].view(f"u{block.itemsize}") == _SILENCE[block.itemsize]
@@ -104,7 +104,7 @@ def _sum_in_chunks(weights: Vec, rows: Mat, value: Vec) -> tuple[Vec, float]:
 class Mailbox:
     """The buffers for messages of ``shape`` (f, d) between one rank and its neighbours.
 
-    ``block`` (1 + k_in, f, d) is existing memory to use for them. By default the mailbox allocates its own.
+    ``block`` (1 + k_in, f, d) is existing memory to use for the buffers. By default the mailbox allocates its own.
     """
 
     __slots__ = ("_common", "_fresh", "_silence", "_tails", "edges", "received", "sent")
@@ -148,7 +148,7 @@ class Mailbox:
         self._tails.fill(self._silence)
 
     def forget(self, rows: int | list[int]) -> None:
-        """Mark one message or several as missing."""
+        """Mark the messages in one row or in several rows as missing."""
         self._tails[rows] = self._silence
 
     def missing(self) -> list[int]:
@@ -170,11 +170,11 @@ def inbox_of(block: Block, age: NDArray[np.int64]) -> Inbox:
     """Wrap ``block`` (1 + k, f, d), whose first row is the local message, in a read-only inbox."""
     if type(block) is not np.ndarray and count_nodes(block):
         return _make_batched_inbox(block, age)
-    read_only = block.view()
-    read_only.flags.writeable = False
+    read_only_block = block.view()
+    read_only_block.flags.writeable = False
     age.flags.writeable = False
-    rows = tuple(read_only.swapaxes(0, 1))
-    return Inbox(read_only[1:], age, rows, read_only.reshape(len(block), -1), CAP[block.itemsize])
+    rows = tuple(read_only_block.swapaxes(0, 1))
+    return Inbox(read_only_block[1:], age, rows, read_only_block.reshape(len(block), -1), CAP[block.itemsize])
 
 
 def _make_batched_inbox(block: Any, age: Any) -> Inbox:
@@ -187,13 +187,13 @@ def _make_batched_inbox(block: Any, age: Any) -> Inbox:
 
 
 def _flatten_block(inbox: Inbox) -> tuple[Layout, Block]:
-    """Return the own and the received messages (m, f, d) of all nodes of an inbox, and their layout."""
+    """Return the layout of an inbox, and the local and received messages (m, f, d) of all its nodes."""
     layout = find_layout(inbox.flat, count_nodes(inbox.flat))
     return layout, layout.flatten(inbox.flat).reshape(layout.total, *inbox.messages.shape[1:])
 
 
 class _BatchedInbox(Inbox, PerNode):
-    """The messages of a batch of nodes. It is divided as one block, of which its fields remain views."""
+    """The inbox of a batch of nodes. Nodes are selected from one block, so that the fields remain views of it."""
 
     __slots__ = ()
 
@@ -230,7 +230,7 @@ class _BatchedInbox(Inbox, PerNode):
         if not self._is_one_block():
             return pick(Inbox(*self), indices)
         layout, block = _flatten_block(self)
-        return [inbox_of(*own) for own in pick((Ragged(block, layout), self.age), indices)]
+        return [inbox_of(*block_and_age) for block_and_age in pick((Ragged(block, layout), self.age), indices)]
 
 
 def silent_inbox(sources: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Inbox:
@@ -258,8 +258,8 @@ def delayed(inbox: Inbox, ages: NDArray[np.int64], past: Sequence[Block]) -> Inb
     rows = layout.tail_entries  # No link delays a node's own vector.
     block[rows[ages < 0]] = silence(block.dtype)
     for age in distinct(ages[ages > 0]).tolist() if past else ():
-        late = np.flatnonzero(ages == age)
-        block[rows[late]] = links.flatten(past[-age])[late]
+        late_links = np.flatnonzero(ages == age)
+        block[rows[late_links]] = links.flatten(past[-age])[late_links]
     # The delayed message may itself be silence, and has no age then.
     is_missing = find_silent(block)[rows] | (ages < 0)
     total_ages = np.where(is_missing, -1, ages + np.maximum(links.flatten(inbox.age), 0))
@@ -280,12 +280,13 @@ def per_edge(outbox: Outbox, targets: int, shape: tuple[int, int], dtype: np.dty
 def restrict(view: View, valid: Mask, renormalises: bool = False) -> View:
     """Restrict a view to the neighbours selected by ``valid``.
 
-    The weight of the others goes to the local vector, or with ``renormalises`` to all remaining rows in proportion.
+    The weight of the other neighbours goes to the local vector, or with ``renormalises`` to all remaining rows in
+    proportion.
     """
-    kept = np.concatenate(([True], valid))
+    is_valid_row = np.concatenate(([True], valid))
     return view._replace(
         sources=tuple(compress(view.sources, valid)),
-        weights=rebalance(view.weights[kept], renormalises),
+        weights=rebalance(view.weights[is_valid_row], renormalises),
         couplings=view.couplings[valid],
         trust=view.trust[valid],
     )

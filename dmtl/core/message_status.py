@@ -1,4 +1,4 @@
-"""What happened to each neighbour's message, and why: kept, clipped or rejected."""
+"""The outcome for each neighbour's message, which is kept, clipped or rejected, and its reason."""
 
 from __future__ import annotations
 
@@ -13,27 +13,27 @@ __all__ = ["WORDS", "Status", "describe", "worded"]
 
 
 class Status(IntEnum):
-    """Why a message was not used in full. A screen reports one of the last five for each row that reached it."""
+    """The reason why a message was not used in full. A screen reports one of the last five for each of its rows."""
 
     KEPT = 0
     ABSENT = 1
-    """It was not received: the sender is silent or dead, the message was lost, or the link is inactive."""
+    """The message was not received: the sender is silent or dead, the message was lost, or the link is inactive."""
     INVALID = 2
-    """It is not finite, or larger than any model."""
+    """The message is not finite, or larger than any model."""
     SCREENED = 3
     """The screen gives no reason."""
     FAR = 4
-    """It is too far from the local vector, or from the other messages."""
+    """The message is too far from the local vector, or from the other messages."""
     EXTREME = 5
-    """Its coordinates are among the largest or smallest."""
+    """The message's coordinates are among the largest or smallest."""
     USELESS = 6
-    """It is no improvement on the local data."""
+    """The message is no improvement on the local data."""
     UNCHOSEN = 7
     """Other messages agreed better with each other."""
 
 
 def describe(age: NDArray[np.int64], valid: Mask, trust: Vec, status: NDArray[np.int8] | None) -> list[str]:
-    """Describe the fate of each neighbour's message, as 'kept', 'clipped: far', 'rejected: absent' and so on.
+    """Describe the outcome for each neighbour's message, as 'kept', 'clipped: far', 'rejected: absent' and so on.
 
     ``age`` and ``valid`` are those of the inbox, and ``trust`` is the fraction of each message that was used.
     ``status`` has the screen's codes for the rows that reached it, or is None.
@@ -46,7 +46,7 @@ def worded(age: NDArray[np.int64], valid: Mask, trust: Vec, status: NDArray[np.i
     if status is None and valid.all() and (trust >= 1).all():  # This is the usual case.
         return np.zeros(len(trust), np.intp)
     codes = np.where(valid, int(Status.SCREENED), np.where(age < 0, int(Status.ABSENT), int(Status.INVALID)))
-    # Further codes are those of the first vacant places, which the mixer has filled. If there are too few, the method
+    # Further codes are those of the first vacant slots, which the mixer has filled. If there are too few, the method
     # has left out messages, and it is not known to which neighbours the codes belong.
     copies = -1 if status is None or len(status) > len(valid) else len(status) - int(valid.sum())
     if status is not None and copies >= 0:

@@ -14,7 +14,7 @@ __all__ = ["Inbox", "Mixed", "Outbox", "View"]
 
 
 class View(NamedTuple):  # It is a tuple because one is created in every round, and a dataclass is slower.
-    """What one rank knows about the network in one round. Nothing in it depends on other ranks' data.
+    """One rank's knowledge of the network in one round. Nothing in it depends on other ranks' data.
 
     Methods, screens and attacks receive it as their argument ``view``. `Topology.view` creates that of round 0.
 
@@ -69,7 +69,7 @@ class View(NamedTuple):  # It is a tuple because one is created in every round, 
         Parameters
         ----------
         purpose : Purpose
-            What the numbers are for, from ``dmtl.core.random``.
+            The use of the numbers, from ``dmtl.core.random``.
 
         Returns
         -------
@@ -138,7 +138,7 @@ class Inbox(NamedTuple):
     messages : ndarray of shape (k_in, f, d)
         The message of each source.
     age : ndarray of int, of shape (k_in,)
-        The rounds since each message was sent: 0 if it is fresh, and -1 if it is missing.
+        The number of rounds since each message was sent: 0 if it is fresh, and -1 if it is missing.
     rows : tuple of ndarray of shape (1 + k_in, d)
         For each of the ``f`` vectors, a matrix of this rank's own vector followed by those of its neighbours.
     flat : ndarray of shape (1 + k_in, f * d)
@@ -165,11 +165,11 @@ class Inbox(NamedTuple):
 
     @property
     def valid(self) -> Mask:
-        """Which messages arrived, are finite and are within the cap, of shape (k_in,). It is not cached."""
+        """A mask (k_in,) of the messages that arrived, are finite and are within the cap. It is not cached."""
         flat = self.messages.reshape(len(self.messages), self.messages[:1].size)
         with np.errstate(all="ignore"):  # A malicious message may overflow, and the comparison then rejects it.
-            within_cap: Mask = np.vecdot(flat, flat) <= self.cap**2
-        return within_cap & (self.age >= 0)
+            is_within_cap: Mask = np.vecdot(flat, flat) <= self.cap**2
+        return is_within_cap & (self.age >= 0)
 
 
 class Mixed(NamedTuple):
@@ -184,7 +184,7 @@ class Mixed(NamedTuple):
     memory : NamedTuple, optional
         The screen's state for the next round, as arrays.
     status : ndarray of int8, of shape (k,), optional
-        Why each message was not used in full, as codes of ``dmtl.core.message_status.Status``.
+        The reason why each message was not used in full, as codes of ``dmtl.core.message_status.Status``.
 
     Examples
     --------

@@ -2,8 +2,8 @@
 
 An averaging method calls ``mix(row)`` and never reads its neighbours' messages itself, so it works with every screen.
 Before the screen runs, invalid messages are rejected: those that are missing, not finite, or larger than the cap. The
-local vector takes as many of their places as the screen needs to keep its strength; see ``_vacancies``. The weight of
-the others is added to the local vector's, which preserves the sum over all ranks on which many methods rely. For a
+local vector fills as many of their slots as the screen needs to keep its strength; see ``_vacancies``. The weight of
+the other slots is added to the local vector's, which preserves the sum over all ranks on which many methods rely. For a
 method that ``renormalises``, it is spread over all remaining rows instead.
 
 The plain average takes a shortcut. A NaN, an infinity or a row beyond the cap shows in the weighted sum, unless two
@@ -72,7 +72,7 @@ class Rule:
         self.limit = number(CAP[dtype.itemsize] * view.weights.min() / 2) ** 2
         """A row beyond the cap raises the squared norm of a plain average above this, unless another cancels it."""
         self.ones = np.ones(len(view.sources), dtype)
-        """Full trust in every neighbour."""
+        """A read-only vector of ones, which stands for full trust in every neighbour."""
         self.ones.flags.writeable = False
 
     def tasks(self, model: Any, view: View) -> Sequence[Task]:
@@ -117,7 +117,7 @@ class Mixer(Mix):
         self.trusted = rule.ones
         """The screen's trust in each neighbour, judged by the first vector."""
         self.status: NDArray[np.int8] | None = None
-        """The screen's status codes for the rows that reached it, filled places too, judged by the first vector."""
+        """The screen's status codes for the rows that reached it, filled slots too, judged by the first vector."""
         self.sums: Mat | None = None
         """The plain averages (f, d), if a message has several vectors and all rows were valid."""
         self.sound: Vec | None = None
@@ -132,8 +132,8 @@ class Mixer(Mix):
         if self.linear and own is None:
             # The first call of this step has already averaged all vectors.
             if self.sums is not None:
-                cached: Vec = self.sums[row]
-                return cached
+                cached_average: Vec = self.sums[row]
+                return cached_average
             value, squared_norm = weighted_sum(self.view.weights, self.inbox.flat, self.out)
             if squared_norm <= self.rule.limit:  # This is false for NaN too.
                 if self.rule.vectors == 1:
@@ -168,8 +168,8 @@ class Mixer(Mix):
         # The limit of the shortcut holds only for the usual weights and messages.
         self.linear = False
         self.sums = None
-        own = self.inbox.flat[:1].reshape(1, *messages.shape[1:])
-        self.inbox = inbox_of(np.concatenate((own, messages)), np.where(there, 0, -1))
+        local_message = self.inbox.flat[:1].reshape(1, *messages.shape[1:])
+        self.inbox = inbox_of(np.concatenate((local_message, messages)), np.where(there, 0, -1))
         self.view = self.view._replace(weights=weights)
 
     def _set_view(self, view: View) -> None:
@@ -181,29 +181,29 @@ class Mixer(Mix):
         rows = self.inbox.rows[row]
         view = self.view
         valid = self.inbox.valid
-        used = valid
-        filled = None
+        is_used = valid
+        is_filled = None
         # For a single node, a list is faster than a call of numpy.
         is_complete = all(valid.tolist()) if type(valid) is np.ndarray else valid.all()
         if not is_complete:
-            filled = rule.vacancies.choose(valid, self.round_weights) if rule.vacancies else None
-            used = valid if filled is None else valid | filled
-            rows = select_rows(rows, np.concatenate(([True], used)))
-            if filled is None or not used.all():
-                view = restrict(view, used, rule.renormalises)
+            is_filled = rule.vacancies.choose(valid, self.round_weights) if rule.vacancies else None
+            is_used = valid if is_filled is None else valid | is_filled
+            rows = select_rows(rows, np.concatenate(([True], is_used)))
+            if is_filled is None or not is_used.all():
+                view = restrict(view, is_used, rule.renormalises)
         if own is not None:
             # This makes a copy, because the rows are the transport's buffers.
             rows = np.concatenate((own[None], rows[1:]))
-        if filled is not None:
-            for index in np.flatnonzero(filled[used]):
+        if is_filled is not None:
+            for index in np.flatnonzero(is_filled[is_used]):
                 rows[1 + index] = rows[0]
-        mixed = rule.screen(rows, view.weights, self.memory[row], self._get_task(row), view)
+        screen_result = rule.screen(rows, view.weights, self.memory[row], self._get_task(row), view)
         # Only a neighbour whose own message has reached the screen gets trust.
         trust = np.zeros(len(valid), rule.dtype, like=valid)
-        trust[slice(None) if is_complete else used] = mixed.trust
-        if filled is not None:
-            trust[filled] = 0
-        return self._keep(row, Mixed(mixed.value, trust, mixed.memory, mixed.status))
+        trust[slice(None) if is_complete else is_used] = screen_result.trust
+        if is_filled is not None:
+            trust[is_filled] = 0
+        return self._keep(row, Mixed(screen_result.value, trust, screen_result.memory, screen_result.status))
 
     def _get_task(self, row: int) -> Task:
         # Creating the tasks may be costly, and a plain average does not need them.
@@ -211,14 +211,14 @@ class Mixer(Mix):
             self.tasks = self.rule.tasks(self.model, self.view)
         return self.tasks[row]
 
-    def _keep(self, row: int, mixed: Mixed) -> Mixed:
-        """Note the screen's state and judgement of one vector, and return its result."""
-        self.memory = (*self.memory[:row], mixed.memory, *self.memory[row + 1 :])
+    def _keep(self, row: int, screen_result: Mixed) -> Mixed:
+        """Store the screen's state for vector ``row``, and for vector 0 its trust and status. Return the result."""
+        self.memory = (*self.memory[:row], screen_result.memory, *self.memory[row + 1 :])
         # The vectors of a message have one sender, whose reported trust is that of the first vector.
         if row == 0:
-            self.trusted = mixed.trust
-            self.status = mixed.status
-        return mixed
+            self.trusted = screen_result.trust
+            self.status = screen_result.status
+        return screen_result
 
 
 class Damped(Mix):
@@ -228,7 +228,8 @@ class Damped(Mix):
     not been transmitted yet stays in it, so the sum of all models is preserved if ``S`` is an average. If the caller
     replaces ``x`` by ``own``, the copy is shifted by the same amount.
 
-    ``sent`` (f, d) are the exact vectors of this round, and ``copies`` (f, d) is what the neighbours now have of them.
+    ``sent`` (f, d) are the exact vectors of this round, and ``copies`` (f, d) are the neighbours' current copies of
+    them.
     """
 
     __slots__ = ("_current", "copies", "gamma", "mixer", "sent")
@@ -239,7 +240,7 @@ class Damped(Mix):
         self.copies = copies
         self.gamma = gamma
         self._current = True
-        """Whether the messages are copies of what was sent in this round."""
+        """Whether the messages are copies of this round's vectors, and not older ones from ``use``."""
 
     def __call__(self, row: int = 0, own: Vec | None = None) -> Vec:
         """Return vector ``row`` after a damped step towards the robust average."""
@@ -248,9 +249,9 @@ class Damped(Mix):
         if not self._current:
             return self.mixer(row, x)
         copy: Vec = self.copies[row] if own is None else own - (self.sent[row] - self.copies[row])
-        mixed = self.mixer(row, None if own is None else copy)
-        damped: Vec = x + self.gamma * (mixed - copy)
-        return damped
+        average = self.mixer(row, None if own is None else copy)
+        damped_average: Vec = x + self.gamma * (average - copy)
+        return damped_average
 
     def trust(self, row: int = 0, own: Vec | None = None) -> Vec:
         """Return the screen's trust in each neighbour."""

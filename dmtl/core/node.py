@@ -1,8 +1,8 @@
 """The node of one rank: a task, a method, a screen and, on a Byzantine rank, an attack.
 
 A node is pure. It calls no transport, opens no file and keeps no state: ``send`` and ``step`` are functions of a
-``NodeState``, which holds everything that one round passes to the next and is what a checkpoint saves. The same node
-therefore runs on MPI and in the simulator, and a resumed run ends with the same bits as an uninterrupted one.
+``NodeState``, which holds everything that one round passes to the next and which a checkpoint saves. The same node
+therefore runs on MPI and in the simulator, and a resumed run is bitwise equal to an uninterrupted one.
 
 A round is ``send``, an exchange of messages, and ``step``. A rushing attacker receives before it sends, so its driver
 passes the messages to ``send`` first and to ``step`` afterwards. A ``Channel`` applies loss, delay and compression;
@@ -95,7 +95,7 @@ class Node:
     screen : Screen
         The rule that aggregates the neighbours' messages.
     attack : Attack, optional
-        What replaces the messages of a Byzantine rank.
+        The attack that replaces the messages of a Byzantine rank.
     channel : Channel, optional
         Loss, delay and compression of messages. By default the links are perfect.
     dtype : {numpy.float64, numpy.float32}, default=numpy.float64
@@ -287,8 +287,8 @@ class Node:
         state : NodeState
             The state to pass to `step`.
         """
-        sent = self.algorithm.send(state.model, state.view)
-        outbox: Outbox = _new_tuple(Outbox, (sent, None) if isinstance(sent, tuple) else ((), sent))
+        payload = self.algorithm.send(state.model, state.view)
+        outbox: Outbox = _new_tuple(Outbox, (payload, None) if isinstance(payload, tuple) else ((), payload))
         if self.attack is not None:
             outbox, state = self._apply_attack(outbox, state, messages)
         if self.channel is None:
@@ -392,9 +392,9 @@ class Node:
         if messages is not None and self.attack.rushing:
             # ``step`` will receive the same messages again, so the channel's new state is not kept here.
             inbox = messages if self.channel is None else self.channel.receive(messages, state.channel, state.view)[0]
-        malicious, attack_state = self._forge(outbox, inbox, state.model, state.attack, state.view)
+        malicious_messages, attack_state = self._forge(outbox, inbox, state.model, state.attack, state.view)
         # The honest vectors stay in the outbox, because they are this rank's own part of its average.
-        return Outbox(outbox.common, malicious), state._replace(attack=attack_state)
+        return Outbox(outbox.common, malicious_messages), state._replace(attack=attack_state)
 
     def _forge(self, outbox: Outbox, inbox: Inbox, model: Any, memory: Any, view: View) -> tuple[Block, Any]:
         """Return the attack's messages and its next state."""

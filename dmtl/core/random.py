@@ -1,6 +1,6 @@
 """Random streams, one for each seed, rank, purpose and round, so that no random state is ever stored.
 
-A new draw in one place changes no other place, and a resumed run draws what the uninterrupted run would have drawn.
+Adding a draw to one stream changes no other stream, and a resumed run draws the same numbers as an uninterrupted one.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _FEW_STREAMS = 4
 
 
 class Purpose(enum.IntEnum):
-    """What a stream is used for. Results depend on these numbers, so append new ones and never renumber."""
+    """The use of a random stream. Results depend on these numbers, so append new ones and never renumber."""
 
     INIT = 0
     BATCH = 1
@@ -47,19 +47,19 @@ class Purpose(enum.IntEnum):
 
 
 def stream(seed: int, purpose: Purpose, rank: int = NETWORK, round: int = 0) -> np.random.Generator:
-    """Return the generator of one (seed, rank, purpose, round); the same arguments give the same draws."""
+    """Create the generator of one seed, purpose, rank and round. The same arguments give the same draws."""
     if type(rank) is not int and type(cast(Any, rank)) is Batched:
         if not matches_numpy(seed):
             raise BatchError("the random streams of this seed or this numpy cannot be batched")
         words = [getattr(part, "rows", part) for part in (rank, purpose, round)]
         return cast(np.random.Generator, Streams(hash_keys(seed, words)))
-    # A key keeps streams apart that a sum would confuse, such as seed 1 of rank 2 and seed 2 of rank 1.
+    # A key separates streams that a sum would confuse, such as seed 1 of rank 2 and seed 2 of rank 1.
     key = (rank, int(purpose), round)
     return np.random.default_rng(np.random.SeedSequence(seed, spawn_key=key))
 
 
 def streams(seed: int, purpose: Purpose, ranks: Sequence[int]) -> Iterator[np.random.Generator]:
-    """Yield the ``stream`` of each rank in round 0, in less time than it takes to create them one by one."""
+    """Yield the generator that ``stream`` gives each rank in round 0, faster than creating them one by one."""
     if len(ranks) > 1 and matches_numpy(seed):
         return iter(make_generators(hash_keys(seed, (ranks, purpose, 0))))
     return (stream(seed, purpose, rank) for rank in ranks)

@@ -13,14 +13,15 @@ from dmtl.core.task import Smooth, Task
 __all__ = ["Schedule", "check_schedule", "is_limit", "rate", "step_size"]
 
 Schedule = float | str
-"""``0.1``, or ``0.1/t``, ``0.1/sqrt(t)``, ``0.1*0.99^t``, where t is 1 in round 0.
+"""A constant such as ``0.1``, or one of ``0.1/t``, ``0.1/sqrt(t)`` and ``0.1*0.99^t``, where t is 1 in round 0.
 
-Some methods also accept an upper limit, ``<=0.1``, and shorten any step that would raise the loss on its own rows.
+Some methods also accept an upper limit, ``<=0.1``, and shorten any step that would raise the loss on the rank's own
+rows.
 """
 
 
 def rate(schedule: Schedule, round: int) -> float:
-    """Return the value of a schedule in a round; a plain number is the same in all."""
+    """Return the value of a schedule in a round. A plain number has the same value in every round."""
     # A number is by far the most frequent case, in every round of every rank.
     return schedule if isinstance(schedule, float) else _parse(str(schedule))(round + 1)
 
@@ -28,7 +29,8 @@ def rate(schedule: Schedule, round: int) -> float:
 def step_size(schedule: Schedule | None, round: int, task: Task, coupling: float = 0.0) -> float:
     """Return a schedule's value in a round. None stands for 1 / (L + coupling), with L the task's Lipschitz constant.
 
-    ``coupling`` is what the method's own terms add to that constant. Planning refuses None for a task without L.
+    ``coupling`` is the contribution of the method's own terms to that constant. Planning refuses None for a task
+    without L.
     """
     if schedule is None:
         return 1.0 / (cast(Smooth, task).smoothness + coupling)
@@ -40,38 +42,40 @@ def is_limit(schedule: Schedule) -> bool:
     return isinstance(schedule, str) and schedule.lstrip().startswith("<=")
 
 
-def check_schedule(schedule: Schedule | None, where: str, limits: bool = False) -> None:
+def check_schedule(schedule: Schedule | None, setting_name: str, limits: bool = False) -> None:
     """Raise ConfigError for an invalid or negative schedule.
 
-    ``where`` names the component and its setting, and ``limits`` says whether the component accepts upper limits.
+    ``setting_name`` names the component and its setting, and ``limits`` says whether the component accepts upper
+    limits.
     """
     if schedule is None:
         return
     if is_limit(schedule) and not limits:
-        raise ConfigError(f"{where} is {schedule!r}, and its steps have a fixed size. Leave out '<='.")
+        raise ConfigError(f"{setting_name} is {schedule!r}, and its steps have a fixed size. Leave out '<='.")
     try:
         value = rate(schedule, 0)
     except ConfigError as error:
-        raise ConfigError(f"{where}: {error}") from None
+        raise ConfigError(f"{setting_name}: {error}") from None
     if not (math.isfinite(value) and value >= 0):
-        raise ConfigError(f"{where} is {schedule!r}. It must be a number of at least 0, or left out.")
+        raise ConfigError(f"{setting_name} is {schedule!r}. It must be a number of at least 0, or left out.")
 
 
 @cache
 def _parse(text: str) -> Callable[[int], float]:
+    """Return the function of t that the text of a schedule describes."""
     # Only four fixed forms are parsed, because a setting must never run code.
-    plain = text.replace(" ", "").removeprefix("<=")
+    formula = text.replace(" ", "").removeprefix("<=")
     try:
-        if plain.endswith("/sqrt(t)"):
-            start = float(plain.removesuffix("/sqrt(t)"))
+        if formula.endswith("/sqrt(t)"):
+            start = float(formula.removesuffix("/sqrt(t)"))
             return lambda t: start / math.sqrt(t)
-        if plain.endswith("/t"):
-            start = float(plain.removesuffix("/t"))
+        if formula.endswith("/t"):
+            start = float(formula.removesuffix("/t"))
             return lambda t: start / t
-        if plain.endswith("^t"):
-            start, base = (float(part) for part in plain.removesuffix("^t").split("*"))
+        if formula.endswith("^t"):
+            start, base = (float(part) for part in formula.removesuffix("^t").split("*"))
             return lambda t: start * base**t
-        start = float(plain)
+        start = float(formula)
     except ValueError:
         raise ConfigError(f"schedule {text!r} is not one of 0.1, 0.1/t, 0.1/sqrt(t), 0.1*0.99^t.") from None
     return lambda t: start

@@ -24,7 +24,7 @@ __all__ = ["Bound", "PreScreen", "Screen"]
 
 
 class Bound(NamedTuple):
-    """A proven limit on what malicious messages can do: ``|value - own| <= factor * max_j |x_j - own| + length``.
+    """A proven limit on the effect of malicious messages: ``|value - own| <= factor * max_j |x_j - own| + length``.
 
     Here ``own`` is the local vector, and ``j`` ranges over the honest neighbours.
     """
@@ -45,7 +45,7 @@ class _Rule(Component, ABC):
     """Whether each coordinate of a screen's result, or of a pre-screen's honest rows, lies between honest values."""
 
     def least_neighbours(self) -> int:
-        """Return the smallest number of neighbours with which it works.
+        """Return the smallest number of neighbours with which the rule works.
 
         Returns
         -------
@@ -55,7 +55,7 @@ class _Rule(Component, ABC):
         return 0
 
     def capacity(self, neighbours: int) -> int:
-        """Return how many Byzantine neighbours it tolerates.
+        """Return the number of Byzantine neighbours that the rule tolerates.
 
         Parameters
         ----------
@@ -70,7 +70,7 @@ class _Rule(Component, ABC):
         return 0
 
     def _holds_with(self, rows: int, neighbours: int, suspects: int) -> bool:
-        """Return whether it is as strong with ``rows`` rows as with one for each of its ``neighbours``.
+        """Return whether the rule is as strong with ``rows`` rows as with one for each of its ``neighbours``.
 
         At most ``suspects`` of the rows can be malicious, because the others are copies of the local vector.
         """
@@ -82,17 +82,17 @@ class _Rule(Component, ABC):
 
     @default
     def needs_held_out(self) -> bool:
-        """Whether it validates models on held-out rows."""
+        """Whether the rule validates models on held-out rows."""
         return False
 
     @default
     def judges(self) -> bool:
-        """Whether it computes losses of the received vectors, which must then be models of the task."""
+        """Whether the rule computes losses of the received vectors, which must then be models of the task."""
         return self.needs_held_out
 
     @default
     def needs_byzantine(self) -> bool:
-        """Whether it is an oracle, a baseline for which ``View.colluders`` must name the Byzantine ranks."""
+        """Whether the rule is an oracle, a baseline for which ``View.colluders`` must name the Byzantine ranks."""
         return False
 
 
@@ -100,7 +100,7 @@ class Screen(_Rule):
     """The base class of screens: robust replacements for the weighted average of the neighbours' vectors.
 
     A subclass is a frozen dataclass whose fields are its settings, and it implements `__call__`. Messages that are
-    missing, not finite or absurdly large never reach it. Their places hold the local vector, so that attackers get no
+    missing, not finite or absurdly large never reach it. Their slots hold the local vector, so that attackers get no
     larger share of the rows. They are left out instead if the screen is `linear`, if its `capacity` is all neighbours,
     or if no message has arrived.
 
@@ -129,30 +129,30 @@ class Screen(_Rule):
     __slots__ = ()
 
     linear: ClassVar[bool] = False
-    """Whether it is a fixed weighted sum. An invalid row then shows in the result, so rows need no check before."""
+    """Whether the screen is a fixed weighted sum. An invalid row then shows in the result and needs no prior check."""
     by_coordinate: ClassVar[bool] = False
-    """Whether it has no state, and each coordinate of its result depends only on that coordinate of the rows."""
+    """Whether the screen has no state, and each coordinate of its result depends only on that column of the rows."""
     measures_from_zero: ClassVar[bool] = False
-    """Whether adding the same vector to all rows changes its choice, because its paper defines it so."""
+    """Whether adding the same vector to all rows changes the screen's choice, because its paper defines it so."""
     _starts_alone: ClassVar[bool] = False
-    """Whether the ranks of a run that personalises start at their models of learning alone."""
+    """Whether the ranks of a run that personalises start from the models that they learn alone."""
 
     @default
     def anchored(self) -> bool:
-        """Whether its result stays near a point that no message can move, so that a method must not damp it."""
+        """Whether the result stays near a point that no message can move, so that a method must not damp it."""
         return False
 
     @default
     def by_neighbour(self) -> bool:
-        """Whether it distinguishes neighbours by their ranks, so that no pre-screen may merge them."""
+        """Whether the screen distinguishes neighbours by their ranks, so that no pre-screen may merge them."""
         return self.needs_byzantine
 
     def _range_capacity(self, neighbours: int) -> int:
-        """Return beside how many Byzantine neighbours each coordinate of its result lies between honest values."""
+        """Return the most Byzantine neighbours with which each coordinate of the result lies between honest values."""
         return self.capacity(neighbours) if self._keeps_range else 0
 
     def most_neighbours(self) -> int:
-        """Return the largest number of neighbours for which it is fast enough.
+        """Return the largest number of neighbours for which the screen is fast enough.
 
         Returns
         -------
@@ -162,7 +162,7 @@ class Screen(_Rule):
         return maxsize
 
     def lacks(self, task: Task, halves: bool) -> str:
-        """Describe what the screen needs that a task does not offer.
+        """Describe a requirement of the screen that a task does not meet.
 
         Parameters
         ----------
@@ -198,7 +198,7 @@ class Screen(_Rule):
         return None
 
     def agreement(self, graph: Any) -> Any:
-        """State what is proven about consensus among the honest ranks of a graph.
+        """Return the proven guarantee of consensus among the honest ranks of a graph.
 
         Parameters
         ----------
@@ -281,14 +281,14 @@ class PreScreen(_Rule):
     __slots__ = ()
 
     merges: ClassVar[bool] = False
-    """Whether its output rows stand for groups of neighbours; see `groups`."""
+    """Whether the output rows stand for groups of neighbours; see `groups`."""
 
     def _count_confined(self, neighbours: int) -> int:
-        """Count the malicious rows beside which the honest ones stay bounded, so that later rules can rely on them."""
+        """Return the most malicious rows with which the honest rows stay bounded, so later rules can rely on them."""
         return neighbours
 
     def spread(self, rows: int) -> float:
-        """Return the factor by which it may increase the distance of honest rows from the local vector.
+        """Return the factor by which the pre-screen may increase the distance of honest rows from the local vector.
 
         Parameters
         ----------
@@ -335,7 +335,7 @@ class PreScreen(_Rule):
         return neighbours
 
     def groups(self, neighbours: int, view: View) -> NDArray[np.intp] | None:
-        """Say which neighbours are merged in this round.
+        """Return the groups into which the neighbours are merged in this round.
 
         Parameters
         ----------

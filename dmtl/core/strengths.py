@@ -15,7 +15,7 @@ from dmtl.core.errors import ConfigError
 __all__ = ["Scaled", "Strength", "absolute", "amount", "check_strength", "is_relative"]
 
 Strength = float | str
-"""``0.1``, or ``10%`` of the least strength at which the penalised part of all models is 0.
+"""A number, or a percentage such as ``10%`` of the smallest strength at which the penalised part of all models is 0.
 
 A percentage means the same on all data, whatever the scale of the targets and the number of tasks. In a sum of two
 norms each term has its own strength, relative to the smallest one that makes it 0 without the other term.
@@ -79,31 +79,35 @@ def absolute(component: P, gradients: Mat, models: Callable[[], Mat] | None = No
     0, because no task gains from any other model. ``models`` returns the models (d, n) to which ``Scaled.norms``
     refers.
     """
-    penalised = component.penalised(gradients) if isinstance(component, Scaled) else gradients
-    numbers = {name: share * norm(penalised) for name, (share, norm) in _relative(component, "dual_norms").items()}
+    penalised_gradients = component.penalised(gradients) if isinstance(component, Scaled) else gradients
+    numbers = {
+        name: share * norm(penalised_gradients) for name, (share, norm) in _relative(component, "dual_norms").items()
+    }
     if models:
         numbers |= {name: share * norm(models()) for name, (share, norm) in _relative(component, "norms").items()}
-    inner = {name: absolute(part, penalised) for name, part in _get_nested(component).items() if is_relative(part)}
-    changed: Any = component
-    return replace(changed, **numbers, **inner) if numbers or inner else component
+    nested_components = {
+        name: absolute(part, penalised_gradients) for name, part in _get_nested(component).items() if is_relative(part)
+    }
+    dataclass_instance: Any = component
+    return replace(dataclass_instance, **numbers, **nested_components) if numbers or nested_components else component
 
 
 def _relative(component: Component, kind: str) -> dict[str, tuple[float, Callable[[Mat], float]]]:
     """Return the fraction and the norm of each relative strength that is listed in the attribute ``kind``."""
     norms = getattr(component, kind) if isinstance(component, Scaled) else {}
-    given = {name: getattr(component, name) for name in norms}
-    return {name: (_share(value), norms[name]) for name, value in given.items() if isinstance(value, str)}
+    strengths = {name: getattr(component, name) for name in norms}
+    return {name: (_share(value), norms[name]) for name, value in strengths.items() if isinstance(value, str)}
 
 
 def _get_nested(component: Any) -> dict[str, Component]:
     """Return the settings that are themselves components."""
     settings = fields(component) if is_dataclass(component) else ()
-    given = {field.name: getattr(component, field.name) for field in settings}
-    return {name: value for name, value in given.items() if isinstance(value, Component)}
+    values = {field.name: getattr(component, field.name) for field in settings}
+    return {name: value for name, value in values.items() if isinstance(value, Component)}
 
 
 def _share(text: str) -> float:
-    """Return 0.1 for ``10%``; raise ValueError for other text."""
+    """Return the fraction that a percentage stands for, such as 0.1 for ``10%``. Other text raises ValueError."""
     number, percent, rest = text.partition("%")
     if not percent or rest.strip():
         raise ValueError(text)

@@ -20,7 +20,7 @@ _EXACT = (np.maximum, np.minimum, np.logical_and, np.logical_or)
 """The reductions whose result does not depend on the order."""
 _LINES = 16
 _COLUMNS_PER_LINE = 100
-"""Up to this many rows, and from this many columns for each, a sorting network is faster than numpy."""
+"""A sorting network is faster than numpy within these two limits on the rows and on the columns per row."""
 
 
 def _register(*functions: Any) -> Callable[[Any], Any]:
@@ -44,7 +44,7 @@ def rows_of(value: Any, nodes: int) -> Any:
 
 
 def _axes(axis: Any, ndim: int) -> Any:
-    """Translate axes of one node's array into axes of the batch. None stands for all of them."""
+    """Translate axes of one node's array into axes of the batch. None stands for all axes of the node's array."""
     if axis is None:
         return tuple(range(1, ndim + 1))
     return tuple(_axes(part, ndim) for part in axis) if type(axis) is tuple else range(1, ndim + 1)[axis]
@@ -61,26 +61,31 @@ def _pad_axes(rows: Any, ndim: int) -> Any:
 
 @_register(np.matmul, np.dot)
 def _product(function: Any, nodes: int, left: Any, right: Any) -> Any:
+    """Compute ``np.matmul`` or ``np.dot`` for each node."""
     is_batched = (type(left) is Batched, type(right) is Batched)
     if not (all(is_batched) or _are_arrays(left, right)):
         return NotImplemented
-    first = left.ndim
-    second = right.ndim
-    ndim = max(first, second, 2)
-    if not (first and second) or (function is np.dot and ndim > 2):
+    left_ndim = left.ndim
+    right_ndim = right.ndim
+    ndim = max(left_ndim, right_ndim, 2)
+    if not (left_ndim and right_ndim) or (function is np.dot and ndim > 2):
         return NotImplemented
-    if first == second == 2 and all(is_batched) and left.rows.mT.__array_interface__ == right.rows.__array_interface__:
+    if (
+        left_ndim == right_ndim == 2
+        and all(is_batched)
+        and left.rows.mT.__array_interface__ == right.rows.__array_interface__
+    ):
         # BLAS has a routine of its own for a matrix times its transpose, which two random matrices would not test.
         return compared(lambda a: function(a, a.T), lambda a: a @ a.mT, (function, "symmetric"), left)
 
-    def together(a: Any, b: Any) -> Any:
-        a = a[..., None, :] if first == 1 else a
-        b = b[..., None] if second == 1 else b
+    def multiply_batches(a: Any, b: Any) -> Any:
+        a = a[..., None, :] if left_ndim == 1 else a
+        b = b[..., None] if right_ndim == 1 else b
         result = np.matmul(_pad_axes(a, ndim) if is_batched[0] else a, _pad_axes(b, ndim) if is_batched[1] else b)
-        result = result[..., 0, :] if first == 1 else result
-        return result[..., 0] if second == 1 else result
+        result = result[..., 0, :] if left_ndim == 1 else result
+        return result[..., 0] if right_ndim == 1 else result
 
-    return compared(function, np.vecdot if first == second == 1 else together, function, left, right)
+    return compared(function, np.vecdot if left_ndim == right_ndim == 1 else multiply_batches, function, left, right)
 
 
 @_register(np.vecdot)
@@ -88,17 +93,19 @@ def _vecdot(nodes: int, left: Any, right: Any) -> Any:
     ndim = max(left.ndim, right.ndim)
     is_batched = (type(left) is Batched, type(right) is Batched)
 
-    def together(a: Any, b: Any) -> Any:
+    def multiply_batches(a: Any, b: Any) -> Any:
         return np.vecdot(_pad_axes(a, ndim) if is_batched[0] else a, _pad_axes(b, ndim) if is_batched[1] else b)
 
-    return compared(np.vecdot, together, np.vecdot, left, right)
+    return compared(np.vecdot, multiply_batches, np.vecdot, left, right)
 
 
 @_register(np.vdot)
 def _vdot(nodes: int, left: Any, right: Any) -> Any:
     if not (type(left) is type(right) is Batched):
         return NotImplemented
-    return compared(np.vdot, lambda *both: np.vecdot(*(a.reshape(len(a), -1) for a in both)), np.vdot, left, right)
+    return compared(
+        np.vdot, lambda *operands: np.vecdot(*(a.reshape(len(a), -1) for a in operands)), np.vdot, left, right
+    )
 
 
 @_register(np.outer)
@@ -110,13 +117,14 @@ def _outer(nodes: int, left: Any, right: Any) -> Any:
 def _reduce(nodes: int, ufunc: np.ufunc, array: Any, axis: Any = 0, **settings: Any) -> Any:
     if ufunc is np.add and array.dtype == bool and axis == array.ndim - 1 and array.shape[-1] < 256 and not settings:
         return Batched(np.einsum("...i->...", array.rows.view(np.uint8)).astype(np.intp))  # four times as fast
-    together = partial(ufunc.reduce, axis=_axes(axis, array.ndim), **settings)
+    reduce_batch = partial(ufunc.reduce, axis=_axes(axis, array.ndim), **settings)
     if ufunc in _EXACT or array.dtype.kind != "f":
-        return Batched(together(array.rows))
-    return compared(partial(ufunc.reduce, axis=axis, **settings), together, (ufunc, axis, *settings.items()), array)
+        return Batched(reduce_batch(array.rows))
+    return compared(partial(ufunc.reduce, axis=axis, **settings), reduce_batch, (ufunc, axis, *settings.items()), array)
 
 
 def _reduction(ufunc: np.ufunc, nodes: int, array: Any, axis: Any = None, **settings: Any) -> Any:
+    """Reduce by ``ufunc`` with the signature of ``np.sum``, whose default is to reduce over all axes."""
     return _reduce(nodes, ufunc, array, axis, **settings)
 
 
@@ -127,8 +135,10 @@ for _function, _ufunc in {**_REDUCTIONS, np.all: np.logical_and, np.any: np.logi
 
 @_register(np.mean, np.var, np.std, np.ptp, np.median)
 def _summary(function: Any, nodes: int, array: Any, axis: Any = None, **settings: Any) -> Any:
-    together = partial(function, axis=_axes(axis, array.ndim), **settings)
-    return compared(partial(function, axis=axis, **settings), together, (function, axis, *settings.items()), array)
+    batched_function = partial(function, axis=_axes(axis, array.ndim), **settings)
+    return compared(
+        partial(function, axis=axis, **settings), batched_function, (function, axis, *settings.items()), array
+    )
 
 
 @_register(np.linalg.norm)
@@ -147,32 +157,33 @@ def _sort(nodes: int, array: Any, axis: int = -1, **settings: Any) -> Any:
     return _along(np.sort, nodes, array, axis, **settings)
 
 
-def sort_lines(given: Any) -> Any:
-    """Return ``np.sort(given, axis=0)``. A sorting network does that faster for a few long rows."""
-    count = len(given)
-    if not (2 <= count <= _LINES and given.size >= _COLUMNS_PER_LINE * count**2):
-        return np.sort(given, axis=0)
-    # A comparator loses one of 0.0 and -0.0 (whose bits are the least integer), and a number compared with NaN.
-    if given.view(f"i{given.itemsize}").min() > -(2 ** (8 * given.itemsize - 1)):
-        steps, free = _sorting_network(count)
-        buffer = np.empty((count + 1, *given.shape[1:]), given.dtype)
-        lines: list[Any] = [*given[:free], None, *given[free:]]
-        for low, high, smaller in steps:
-            lines[smaller] = np.minimum(lines[low], lines[high], out=buffer[smaller])
-            lines[high] = np.maximum(lines[low], lines[high], out=buffer[high])
+def sort_lines(array: Any) -> Any:
+    """Return ``np.sort(array, axis=0)``. A sorting network computes this faster for a few long rows."""
+    count = len(array)
+    if not (2 <= count <= _LINES and array.size >= _COLUMNS_PER_LINE * count**2):
+        return np.sort(array, axis=0)
+    # A comparator may lose a number that it compares with NaN, and one of 0.0 and -0.0. Read as an integer, -0.0 is the
+    # smallest one.
+    if array.view(f"i{array.itemsize}").min() > -(2 ** (8 * array.itemsize - 1)):
+        steps, free_row = _sorting_network(count)
+        buffer = np.empty((count + 1, *array.shape[1:]), array.dtype)
+        rows: list[Any] = [*array[:free_row], None, *array[free_row:]]
+        for low, high, minimum_row in steps:
+            rows[minimum_row] = np.minimum(rows[low], rows[high], out=buffer[minimum_row])
+            rows[high] = np.maximum(rows[low], rows[high], out=buffer[high])
         if not np.isnan(buffer[0].max()):
             return buffer[:count]
-    return np.sort(given, axis=0)
+    return np.sort(array, axis=0)
 
 
 @cache
 def _sorting_network(count: int) -> tuple[list[tuple[int, int, int]], int]:
     """Return the comparators that sort ``count`` rows in a buffer of ``count + 1``, and the row that is free at first.
 
-    A comparator names two rows and the free row, which receives their minima and so frees the first. The network is
-    Batcher's merge exchange: Knuth, The Art of Computer Programming 3, algorithm 5.2.2 M.
+    A comparator names two rows and the free row, which receives their minima, so that the first of the two becomes
+    free. The network is Batcher's merge exchange: Knuth, The Art of Computer Programming 3, algorithm 5.2.2 M.
     """
-    line = list(range(count + 1))
+    buffer_rows = list(range(count + 1))
     steps = []
     top = p = 1 << (count - 1).bit_length() - 1
     while p:
@@ -181,13 +192,15 @@ def _sorting_network(count: int) -> tuple[list[tuple[int, int, int]], int]:
         d = p
         while d:
             for low in (low for low in range(count - d) if low & p == r):
-                steps.append((line[low], line[low + d], line[count]))
-                line[low], line[count] = line[count], line[low]
+                steps.append((buffer_rows[low], buffer_rows[low + d], buffer_rows[count]))
+                buffer_rows[low], buffer_rows[count] = buffer_rows[count], buffer_rows[low]
             d = q - p
             q = q // 2
             r = p
         p //= 2
-    return [(line.index(low), line.index(high), line.index(free)) for low, high, free in steps], line.index(count)
+    return [
+        (buffer_rows.index(low), buffer_rows.index(high), buffer_rows.index(free_row)) for low, high, free_row in steps
+    ], buffer_rows.index(count)
 
 
 @_register(np.argsort, np.cumsum, np.argmax, np.argmin)
@@ -243,8 +256,8 @@ def _where(nodes: int, condition: Any, *values: Any) -> Any:
 
 
 @_register(np.clip)
-def _clip(nodes: int, array: Any, least: Any, most: Any) -> Any:
-    return Batched(np.clip(*aligned(array, least, most)))
+def _clip(nodes: int, array: Any, lower_bound: Any, upper_bound: Any) -> Any:
+    return Batched(np.clip(*aligned(array, lower_bound, upper_bound)))
 
 
 @_register(np.concatenate, np.stack)
@@ -304,7 +317,7 @@ def _full_like(nodes: int, array: Any, value: Any, dtype: Any = None) -> Any:
 
 @_register(np.linalg.inv, np.linalg.eigh, np.linalg.eigvalsh, np.linalg.slogdet, np.linalg.cholesky, np.linalg.svd)
 def _of_matrices(function: Any, nodes: int, matrices: Any, **settings: Any) -> Any:
-    # numpy copies each matrix before LAPACK sees it, alone or in a batch.
+    # numpy copies each matrix before it calls LAPACK, so a batch gives the same results as single matrices.
     result = function(matrices.rows, **settings)
     return tuple.__new__(type(result), map(Batched, result)) if isinstance(result, tuple) else Batched(result)
 

@@ -1,4 +1,4 @@
-"""Compute for a batch in as few groups as its nodes allow, and join the results again."""
+"""Call a function for a batch of nodes in as few groups as possible, and join the groups' results."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ FEWEST = 8
 
 
 class Piece(NamedTuple):
-    """The result of some nodes of a batch: a batched value, or the plain value of one node."""
+    """The result for a subset of a batch's nodes: a batched value, or the plain value of one node."""
 
     indices: Indices
     value: Any
 
 
 def make_pieces(values: Sequence[Any]) -> list[Piece]:
-    """Return a piece for the value of each node."""
+    """Wrap the plain value of each node in a ``Piece``."""
     return list(map(Piece, np.arange(len(values))[:, None], values))
 
 
 def split_after(error: Exception, indices: Indices) -> tuple[list[Indices], Indices]:
-    """Divide the nodes of a failed computation into groups that are worth another try, and those that go alone."""
+    """Divide the nodes of a failed computation into groups to retry as batches, and nodes to compute singly."""
     if not (isinstance(error, SplitError) and len(error.keys) == len(indices)):
         return [], indices
     groups = []
@@ -58,7 +58,7 @@ def split_after(error: Exception, indices: Indices) -> tuple[list[Indices], Indi
 def call_singly(function: Callable[..., Any], arguments: tuple[Any, ...], indices: Indices) -> list[Piece]:
     """Call a function for each of these nodes, with the plain values of that node."""
     calls = zip(indices[:, None], pick(arguments, indices), strict=True)
-    return [Piece(index, function(*own_arguments)) for index, own_arguments in calls]
+    return [Piece(index, function(*node_arguments)) for index, node_arguments in calls]
 
 
 def call_in_groups(
@@ -66,45 +66,45 @@ def call_in_groups(
     arguments: tuple[Any, ...],
     nodes: int,
     report: Callable[[Exception], None],
-    fewest: int = FEWEST,
+    min_nodes: int = FEWEST,
 ) -> list[Piece]:
     """Call a pure function for all nodes at once, or else for groups that take the same branches and for single nodes.
 
-    If most nodes of a batch are left alone, ``report`` is told why before they are called. It may raise the error.
-    With less than the ``fewest`` nodes no batch is tried.
+    If most nodes of a batch must be computed singly, ``report`` first receives the error that caused this, and may
+    raise it. With fewer than ``min_nodes`` nodes no batch is tried.
     """
-    everyone = np.arange(nodes)
-    if nodes < fewest:
-        return call_singly(function, arguments, everyone)
-    pending = [everyone]
-    singles = [everyone[:0]]
+    all_nodes = np.arange(nodes)
+    if nodes < min_nodes:
+        return call_singly(function, arguments, all_nodes)
+    pending_groups = [all_nodes]
+    singles = [all_nodes[:0]]
     pieces = []
     failure = None
-    # More failed attempts than this would take longer than calling all nodes alone.
-    attempts = FEWEST + nodes // (2 * FEWEST)
-    while pending and attempts:
-        indices = pending.pop()
+    # More failed attempts than this would take longer than calling the function for each node.
+    attempts_left = FEWEST + nodes // (2 * FEWEST)
+    while pending_groups and attempts_left:
+        indices = pending_groups.pop()
         try:
-            pieces.append(Piece(indices, function(*(arguments if indices is everyone else taken(arguments, indices)))))
-        except Exception as error:  # A real error is raised again when a node computes alone.
+            pieces.append(Piece(indices, function(*(arguments if indices is all_nodes else taken(arguments, indices)))))
+        except Exception as error:  # A real error is raised again in the call for a single node.
             failure = error
-            attempts -= 1
-            groups, left_over = split_after(error, indices)
-            pending += groups
-            singles.append(left_over)
+            attempts_left -= 1
+            groups, failed_nodes = split_after(error, indices)
+            pending_groups += groups
+            singles.append(failed_nodes)
     if failure is None:
         return pieces
-    alone = np.sort(np.concatenate(singles + pending))
-    if 2 * len(alone) > nodes >= FEWEST:
+    single_nodes = np.sort(np.concatenate(singles + pending_groups))
+    if 2 * len(single_nodes) > nodes >= FEWEST:
         report(failure)
     del failure  # Its traceback refers to this frame, and the cycle would keep the arrays of a round alive.
-    return pieces + call_singly(function, arguments, alone) if len(alone) else pieces
+    return pieces + call_singly(function, arguments, single_nodes) if len(single_nodes) else pieces
 
 
 def join_pieces(pieces: Sequence[Piece], select: Callable[[Any], Any] = lambda value: value) -> Any:
-    """Join what ``select`` takes of each piece. Arrays of different lengths become ``Ragged``.
+    """Join the values that ``select`` extracts from the groups' results into one batched value.
 
-    Raises BatchError if the values differ in any other way.
+    Arrays of different lengths become ``Ragged``. Raises BatchError if the values differ in any other way.
     """
     return _join_trees([select(piece.value) for piece in pieces], [piece.indices for piece in pieces])
 
@@ -134,8 +134,8 @@ def _join_leaves(leaves: Sequence[Any], groups: Sequence[Indices]) -> Any:
         order = sorted(singles)
         pieces.append(Piece(np.array(order), to_batch([singles[index] for index in order])))
     values = [piece.value for piece in pieces]
-    are_arrays = all(isinstance(value, np.ndarray) and value.ndim for value in values)
-    if are_arrays and (any(type(value) is Ragged for value in values) or len(set(map(len, values))) > 1):
+    has_only_arrays = all(isinstance(value, np.ndarray) and value.ndim for value in values)
+    if has_only_arrays and (any(type(value) is Ragged for value in values) or len(set(map(len, values))) > 1):
         return _join_ragged(pieces)
     return joined(values, [piece.indices for piece in pieces])
 
@@ -146,9 +146,9 @@ def _join_ragged(pieces: Sequence[Piece]) -> Any:
     for indices, value in pieces:
         if (value.rows[0] if type(value) is Batched else value).flags.fnc:
             raise BatchError("matrices of different lengths are stored by columns")
-        own_layout = find_layout(value, len(indices))
-        lengths[indices] = own_layout.lengths
-        arrays.append(own_layout.flatten(value))
+        group_layout = find_layout(value, len(indices))
+        lengths[indices] = group_layout.lengths
+        arrays.append(group_layout.flatten(value))
     if len({(array.shape[1:], array.dtype) for array in arrays}) > 1:
         raise BatchError("nodes have arrays of different shapes")
     layout = make_layout(lengths)
@@ -158,16 +158,16 @@ def _join_ragged(pieces: Sequence[Piece]) -> Any:
 
 
 class Unjoined(PerNode):
-    """Values that are only carried along, because they cannot be joined or are rarely needed."""
+    """The values of several groups of nodes, kept separate because they cannot be joined or are rarely needed."""
 
     def __init__(self, pieces: Sequence[Piece], select: Callable[[Any], Any] = lambda value: value) -> None:
         self._pieces: list[Piece] = []
         for indices, value in pieces:
-            selected = select(value)
-            if type(selected) is Unjoined:
-                self._pieces += [Piece(indices[inner.indices], inner.value) for inner in selected._pieces]
+            selection = select(value)
+            if type(selection) is Unjoined:
+                self._pieces += [Piece(indices[piece.indices], piece.value) for piece in selection._pieces]
             else:
-                self._pieces.append(Piece(indices, selected))
+                self._pieces.append(Piece(indices, selection))
 
     def try_to_join(self) -> Any:
         """Return the joined values, or this object if they do not match."""
@@ -180,9 +180,9 @@ class Unjoined(PerNode):
         """Return the value of each node. With ``as_lists``, batched arrays become lists."""
         values: list[Any] = [None] * self._count()
         for indices, value in self._pieces:
-            own_values = from_batch(value, len(indices), as_lists) if len(indices) > 1 else [value]
-            for index, own_value in zip(indices.tolist(), own_values, strict=True):
-                values[index] = own_value
+            group_values = from_batch(value, len(indices), as_lists) if len(indices) > 1 else [value]
+            for index, node_value in zip(indices.tolist(), group_values, strict=True):
+                values[index] = node_value
         return values
 
     def _count(self) -> int:

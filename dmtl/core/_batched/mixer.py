@@ -1,7 +1,8 @@
 """The function ``mix`` of a batch whose members have received different numbers of valid messages.
 
-A screen sees only the valid messages and the places that ``_vacancies`` has filled. The members are grouped by the
-number of these rows, and the screen runs once for each group. The method goes on with the whole batch.
+A screen sees only the valid messages and the slots that ``_vacancies`` has filled. The nodes of the batch, its members,
+are grouped by the number of these rows, and the screen runs once for each group. The method then continues with the
+whole batch.
 """
 
 from __future__ import annotations
@@ -38,11 +39,13 @@ class _Group(NamedTuple):
 
 
 class BatchedRule(Rule):
-    """The rule of a batch. It keeps the last groups, which stay the same while the same neighbours are silent."""
+    """The ``Rule`` of a batch. It caches the last groups, which are valid while the same neighbours are silent."""
 
-    def __init__(self, first: Rule, nodes: int, report: Callable[[Exception], None], **batched: Any) -> None:
+    def __init__(
+        self, first_rule: Rule, nodes: int, report: Callable[[Exception], None], **batched_attributes: Any
+    ) -> None:
         for name in Rule.__slots__:
-            setattr(self, name, batched.get(name, getattr(first, name)))
+            setattr(self, name, batched_attributes.get(name, getattr(first_rule, name)))
         self.nodes = nodes
         self.report = report
         self.groups: list[_Group] = []
@@ -50,7 +53,7 @@ class BatchedRule(Rule):
 
 
 class BatchedMixer(Mixer):
-    """Gives each member of a batch what a ``Mixer`` would give it."""
+    """A ``Mixer`` for a batch. Each member gets the same result as from a ``Mixer`` of its own."""
 
     __slots__ = ()
     rule: BatchedRule
@@ -62,60 +65,62 @@ class BatchedMixer(Mixer):
         value, squared_norm = apply_by_length(weighted_sum, self.view.weights, self.inbox.flat)
         sums = value.reshape(self.rule.vectors, -1)
         average: Any = sums[row]
-        is_sound = (squared_norm <= self.rule.limit).rows
-        if is_sound.all():
+        is_within_limit = (squared_norm <= self.rule.limit).rows
+        if is_within_limit.all():
             self.sound = average
             self.sums = sums if self.rule.vectors > 1 else None
         else:
-            self._average_valid(row, average.rows, ~is_sound)
+            self._average_valid(row, average.rows, ~is_within_limit)
         return average  # type: ignore[no-any-return]
 
-    def _average_valid(self, row: int, averages: Any, is_spoilt: Mask) -> None:
-        """Replace the averages (n, d) that an invalid message has spoilt by those of the valid messages."""
+    def _average_valid(self, row: int, averages: Any, is_corrupted: Mask) -> None:
+        """Recompute in place the averages (n, d) that an invalid message has corrupted, from valid messages only."""
         layout = find_layout(self.inbox.flat, self.rule.nodes)
         valid = layout.tail.flatten(self.inbox.valid)
         vectors = layout.flatten(self.inbox.rows[row])
-        for group in self._find_groups(layout, valid, is_spoilt, None, False):
+        for group in self._find_groups(layout, valid, is_corrupted, None, False):
             averages[group.members] = group.weights.dot(Batched(vectors.take(group.rows, 0))).rows
         if row == 0:
-            trust = np.where(is_spoilt[layout.tail.owners], valid, layout.tail.flatten(self.trusted))
+            trust = np.where(is_corrupted[layout.tail.owners], valid, layout.tail.flatten(self.trusted))
             self.trusted = layout.tail.unflatten(trust)
 
     def reject(self, rows: Mask) -> None:
         """Treat the messages selected by ``rows`` as missing."""
         if self.linear:
             super().reject(rows)
-        else:  # Without the shortcut it makes no difference whether a member rejects anything.
+        else:  # Without the shortcut of the plain average it makes no difference whether a member rejects anything.
             self.inbox = self.inbox._replace(age=np.where(rows, -1, self.inbox.age))
 
     def use(self, messages: Block, there: Mask, weights: Vec) -> None:
         """Average other messages in place of the received ones, with other weights."""
-        received = find_layout(self.inbox.flat, self.rule.nodes)
+        inbox_layout = find_layout(self.inbox.flat, self.rule.nodes)
         layout = find_layout(weights, self.rule.nodes)
-        own = received.flatten(self.inbox.flat)[received.starts]
-        others = layout.tail.flatten(messages)
-        block = np.empty((layout.total, *others.shape[1:]), np.result_type(own, others))
-        block[layout.starts] = own.reshape(len(own), *others.shape[1:])
-        block[layout.tail_entries] = others
+        local_vectors = inbox_layout.flatten(self.inbox.flat)[inbox_layout.starts]
+        neighbour_messages = layout.tail.flatten(messages)
+        block = np.empty(
+            (layout.total, *neighbour_messages.shape[1:]), np.result_type(local_vectors, neighbour_messages)
+        )
+        block[layout.starts] = local_vectors.reshape(len(local_vectors), *neighbour_messages.shape[1:])
+        block[layout.tail_entries] = neighbour_messages
         self.linear = False
         self.sums = None
         self.inbox = inbox_of(layout.unflatten(block), np.where(there, 0, -1))
         self.view = self.view._replace(weights=weights)
 
     def _run_screen(self, row: int, own: Vec | None) -> Mixed:
-        # A task that a method has wrapped cannot be divided, so in that case the whole step is.
+        # A task that a method has wrapped cannot be divided into groups, so the caller divides the whole step instead.
         task: object = self._get_task(row)
         if type(task) is not BatchedTask and not self.rule.linear:
             return super()._run_screen(row, own)
         pieces, trust = self._screen_groups(row, own)
         if len(pieces) == 1:
             return self._keep(row, pieces[0].value._replace(trust=trust))
-        first = pieces[0].value.value
-        value: Any = Batched(np.empty((self.rule.nodes, len(first)), first.dtype))
-        for members, mixed in pieces:
-            if mixed.value.dtype != first.dtype:
+        first_value = pieces[0].value.value
+        value: Any = Batched(np.empty((self.rule.nodes, len(first_value)), first_value.dtype))
+        for members, screen_result in pieces:
+            if screen_result.value.dtype != first_value.dtype:
                 raise BatchError("the screen returns vectors of different types")
-            value.rows[members] = getattr(mixed.value, "rows", mixed.value)
+            value.rows[members] = getattr(screen_result.value, "rows", screen_result.value)
         memory = join_pieces(pieces, attrgetter("memory"))
         status: Any = Unjoined(pieces, attrgetter("status"))
         return self._keep(row, Mixed(value, trust, memory, status))
@@ -129,52 +134,52 @@ class BatchedMixer(Mixer):
         if own is not None:
             vectors = vectors.astype(np.result_type(vectors, own.dtype))
             vectors[layout.starts] = rows_of(own, rule.nodes)
-        filled = rule.vacancies.choose_in_batch(valid, self.round_weights, layout.tail) if rule.vacancies else None
-        origins = None
-        if filled is not None:
-            valid = valid | filled
-            places = np.flatnonzero(filled)
-            origins = np.arange(layout.total)
-            origins[layout.tail_entries[places]] = layout.starts[layout.tail.owners[places]]
+        is_filled = rule.vacancies.choose_in_batch(valid, self.round_weights, layout.tail) if rule.vacancies else None
+        source_rows = None
+        if is_filled is not None:
+            valid = valid | is_filled
+            filled_slots = np.flatnonzero(is_filled)
+            source_rows = np.arange(layout.total)
+            source_rows[layout.tail_entries[filled_slots]] = layout.starts[layout.tail.owners[filled_slots]]
         trust = np.zeros(len(valid), rule.dtype)
         memory = self.memory[row]
         # Screens that work by coordinate take so few operations that even a pair of nodes gains from a batch.
-        fewest = 2 if getattr(rule.screen, "by_coordinate", False) else FEWEST
+        min_nodes = 2 if getattr(rule.screen, "by_coordinate", False) else FEWEST
         pieces = []
         for group in self._find_groups(
             layout, valid, np.ones(rule.nodes, bool), self._get_task(row), _has_ragged(memory)
         ):
             count = len(group.members)
-            is_whole = origins is None and group.rows.size == layout.total
-            positions = group.rows if origins is None else origins[group.rows]
-            rows = layout.unflatten(vectors) if is_whole else Batched(vectors.take(positions, 0))
+            uses_all_rows = source_rows is None and group.rows.size == layout.total
+            positions = group.rows if source_rows is None else source_rows[group.rows]
+            rows = layout.unflatten(vectors) if uses_all_rows else Batched(vectors.take(positions, 0))
             view = _LazyViews(partial(_restrict_views, self.view, layout.tail, group), count)
             arguments = (rows, group.weights, taken(memory, group.members), group.task, view)
-            for indices, mixed in call_in_groups(rule.screen, arguments, count, rule.report, fewest):
-                trust[group.links.take(indices, 0)] = getattr(mixed.trust, "rows", mixed.trust)
-                pieces.append(Piece(group.members[indices], mixed))
-        if filled is not None:
-            trust[filled] = 0
+            for indices, screen_result in call_in_groups(rule.screen, arguments, count, rule.report, min_nodes):
+                trust[group.links.take(indices, 0)] = getattr(screen_result.trust, "rows", screen_result.trust)
+                pieces.append(Piece(group.members[indices], screen_result))
+        if is_filled is not None:
+            trust[is_filled] = 0
         return pieces, layout.tail.unflatten(trust)
 
     def _find_groups(self, layout: Layout, valid: Mask, is_screened: Mask, task: Any, by_degree: bool) -> list[_Group]:
-        """Group some members by their number of valid messages, and if asked also by their degree."""
+        """Group the members in ``is_screened`` by their number of valid messages, and with ``by_degree`` by degree."""
         rule = self.rule
         weights = layout.flatten(self.view.weights)
         task_key = task if task is None or task is rule.task else object()
         key = (valid.tobytes(), is_screened.tobytes(), weights.tobytes(), by_degree, task_key)
         if key == rule.groups_key:
             return rule.groups
-        is_kept = np.ones(layout.total, bool)
-        is_kept[layout.tail_entries] = valid
-        kept_rows = np.flatnonzero(is_kept)
+        is_valid_row = np.ones(layout.total, bool)
+        is_valid_row[layout.tail_entries] = valid
+        valid_rows = np.flatnonzero(is_valid_row)
         counts = layout.lengths - np.bincount(layout.tail.owners[~valid], minlength=rule.nodes)
         starts = counts.cumsum() - counts
-        screened = np.flatnonzero(is_screened)
+        screened_members = np.flatnonzero(is_screened)
         groups = []
-        for indices in group_indices((counts + by_degree * layout.total * layout.lengths)[screened]):
-            members = screened[indices]
-            rows = kept_rows[starts[members, None] + np.arange(counts[members[0]])]
+        for indices in group_indices((counts + by_degree * layout.total * layout.lengths)[screened_members]):
+            members = screened_members[indices]
+            rows = valid_rows[starts[members, None] + np.arange(counts[members[0]])]
             group_weights = weights[rows]
             is_incomplete = layout.lengths[members] > rows.shape[1]
             if np.count_nonzero(is_incomplete):
@@ -215,7 +220,7 @@ class _LazyView:
 
 
 class _LazyViews(_LazyView, PerNode):
-    """The same for the batched view of so many nodes."""
+    """The batched view of a number of nodes, which is created when it is first read."""
 
     def __init__(self, create: Callable[[], Any], nodes: int) -> None:
         super().__init__(create)

@@ -23,19 +23,19 @@ from dmtl.core.types import Algorithm, Block, Inbox, Outbox, View
 __all__ = ["BatchedNode", "merge_nodes"]
 
 Report = Callable[[str, Exception], None]
-"""Is told which work the members of a batch do one by one, and why."""
+"""A callback that receives the name of a computation that could not be batched, and the error that caused this."""
 MergeMethods = Callable[[Sequence[Node]], Algorithm[Any]]
 
 
 def merge_nodes(members: Sequence[Node], merge_methods: MergeMethods, report: Report) -> BatchedNode:
     """Return one node that stands for all members."""
     views = [member.view for member in members]
-    first = views[0]
-    without_tuples = [view._replace(sources=(), targets=(), colluders=()) for view in views]
-    view = join_pieces(make_pieces(without_tuples))._replace(
+    first_view = views[0]
+    stripped_views = [view._replace(sources=(), targets=(), colluders=()) for view in views]
+    view = join_pieces(make_pieces(stripped_views))._replace(
         sources=_batch_ranks([view.sources for view in views]),
         targets=_batch_ranks([view.targets for view in views]),
-        colluders=RankSet(first.colluders),
+        colluders=RankSet(first_view.colluders),
     )
     view.trust.flags.writeable = False
     limit = to_batch([member.rule.limit for member in members])
@@ -43,26 +43,30 @@ def merge_nodes(members: Sequence[Node], merge_methods: MergeMethods, report: Re
 
 
 def _batch_ranks(tuples: Sequence[tuple[int, ...]]) -> Any:
+    """Batch one tuple of ranks for each node. The tuples may differ in length."""
     layout = make_layout([len(ranks) for ranks in tuples])
     return to_batch(tuples) if layout.is_uniform else RaggedTuple(np.fromiter(chain(*tuples), np.int64), layout)
 
 
 class BatchedNode(Node, PerNode):
-    """Nodes with the same method, screen and kind of channel. ``batched`` has their views, tasks and limits."""
+    """A batch of nodes with the same method, screen and kind of channel, which acts as one ``Node``.
+
+    ``batched_parts`` holds their batched views, tasks and values of ``Rule.limit``.
+    """
 
     _mixer_class = BatchedMixer
 
     def __init__(
-        self, members: Sequence[Node], batched: tuple[Any, Any, Any], merge_methods: MergeMethods, report: Report
+        self, members: Sequence[Node], batched_parts: tuple[Any, Any, Any], merge_methods: MergeMethods, report: Report
     ) -> None:
-        first = members[0]
+        first_member = members[0]
         for name in Node.__slots__:
-            setattr(self, name, getattr(first, name))
+            setattr(self, name, getattr(first_member, name))
         self.members = members
-        self.view, self.task, limit = batched
+        self.view, self.task, limit = batched_parts
         self.algorithm = merge_methods(members)
         self.rule = BatchedRule(
-            first.rule,
+            first_member.rule,
             len(members),
             partial(report, "the screen"),
             algorithm=self.algorithm,
@@ -70,8 +74,8 @@ class BatchedNode(Node, PerNode):
             limit=limit,
             ones=self.view.trust,
         )
-        if first.channel:
-            self.channel = copy(first.channel)
+        if first_member.channel:
+            self.channel = copy(first_member.channel)
             self.channel.view = self.view
         self._merge_methods = merge_methods
         self._report = report
@@ -81,22 +85,22 @@ class BatchedNode(Node, PerNode):
         return len(self.members)
 
     def _subset(self, indices: Indices) -> BatchedNode:
-        batched = taken((self.view, self.task, self.rule.limit), indices)
-        return BatchedNode(self._pick(indices), batched, self._merge_methods, self._report)
+        batched_parts = taken((self.view, self.task, self.rule.limit), indices)
+        return BatchedNode(self._pick(indices), batched_parts, self._merge_methods, self._report)
 
     def _pick(self, indices: Indices) -> list[Node]:
         return [self.members[index] for index in indices.tolist()]
 
     def join_states(self, pieces: Sequence[Piece]) -> NodeState:
         """Join the states of groups and of single members. Raises BatchError if they do not match."""
-        first: NodeState = pieces[0].value
+        first_state: NodeState = pieces[0].value
         if len(pieces) == 1:
-            return first
+            return first_state
         fields = attrgetter("view.weights", "view.trust", "model", "memory", "channel", "inbox.flat", "inbox.age")
         weights, trust, model, memory, channel, flat, age = join_pieces(pieces, fields)
         layout = find_layout(flat, len(self.members))
         inbox = inbox_of(layout.unflatten(layout.flatten(flat).reshape(layout.total, *self.message_shape)), age)
-        view = self.view._replace(weights=weights, trust=trust, round=first.view.round)
+        view = self.view._replace(weights=weights, trust=trust, round=first_state.view.round)
         attack = Unjoined(pieces, attrgetter("attack")).try_to_join()
         status: Any = Unjoined(pieces, attrgetter("status"))
         return NodeState(view, model, memory, attack, inbox, status, channel)
@@ -117,8 +121,8 @@ class BatchedNode(Node, PerNode):
         else:
             messages = layout.flatten(outbox.edges).view()
         messages.flags.writeable = False
-        honest: Block = layout.unflatten(messages)
-        return honest
+        honest_messages: Block = layout.unflatten(messages)
+        return honest_messages
 
     def _forge(self, outbox: Outbox, inbox: Inbox, model: Any, memory: Any, view: View) -> tuple[Block, Any]:
         """Run the attack in groups of its own, so that the method stays batched whatever the attack does."""
@@ -131,5 +135,5 @@ class BatchedNode(Node, PerNode):
             pieces = call_in_groups(Node._forge, arguments, len(self.members), report)
         if len(pieces) == 1:
             return cast("tuple[Block, Any]", pieces[0].value)
-        messages = join_pieces(pieces, lambda forged: forged[0].copy())  # Copies are all stored by rows.
+        messages = join_pieces(pieces, lambda attack_result: attack_result[0].copy())  # Copies are all row-major.
         return messages, Unjoined(pieces, itemgetter(1)).try_to_join()

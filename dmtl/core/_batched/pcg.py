@@ -30,12 +30,15 @@ _LARGEST_POPULATION = 10_000
 
 
 def hash_keys(seed: int, key: Sequence[Any]) -> Seeds:
-    """Return what ``SeedSequence(seed, spawn_key=key)`` generates. Each part of the key is one or n 32-bit words."""
+    """Return the seeds that ``SeedSequence(seed, spawn_key=key)`` generates, for n keys at once.
+
+    Each part of the key is one 32-bit word or n of them.
+    """
     pool = _hash_seed(seed)
     for position, words in enumerate(key):
         # Mixing in the seed has used the first 16 factors.
-        hashed = _hash(np.asarray(words, np.uint32), _list_factors(0x43B0D7E5, 0x931E8875, 16 + 4 * position, 4))
-        pool = 0xCA01F9DD * pool - 0x4973F715 * hashed
+        hashes = _hash(np.asarray(words, np.uint32), _list_factors(0x43B0D7E5, 0x931E8875, 16 + 4 * position, 4))
+        pool = 0xCA01F9DD * pool - 0x4973F715 * hashes
         pool ^= pool >> 16
     return _hash(np.concatenate((pool, pool)), _list_factors(0x8B51F9DD, 0x58F38DED, 0, 8))
 
@@ -47,14 +50,15 @@ def _hash_seed(seed: int) -> Any:
 
 @cache
 def _list_factors(first: int, ratio: int, start: int, count: int) -> NDArray[np.uint32]:
+    """Return a column of ``count + 1`` terms of a geometric sequence modulo 2^32, from the term ``start`` on."""
     return np.array([[first * ratio**step % 2**32] for step in range(start, start + count + 1)], np.uint32)
 
 
 def _hash(words: NDArray[np.uint32], factors: NDArray[np.uint32]) -> NDArray[np.uint32]:
-    hashed = words ^ factors[:-1]
-    hashed *= factors[1:]
-    hashed ^= hashed >> 16
-    return hashed
+    hashes = words ^ factors[:-1]
+    hashes *= factors[1:]
+    hashes ^= hashes >> 16
+    return hashes
 
 
 class _Hashed(ISeedSequence):
@@ -68,14 +72,14 @@ class _Hashed(ISeedSequence):
 
 
 def make_generators(seeds: Seeds) -> list[np.random.Generator]:
-    """Create the real generators."""
+    """Create one of numpy's generators for each seed."""
     sequences: Any = map(_Hashed, np.ascontiguousarray(seeds.T).view(np.uint64))
     return [np.random.Generator(np.random.PCG64(sequence)) for sequence in sequences]
 
 
 @lru_cache(maxsize=4096)
 def _make_jump(draw: int) -> NDArray[np.float64]:
-    """Return the matrix (4, 17) that maps the 16-bit digits of a seed, and a 1, to the state behind a later draw.
+    """Return the matrix (4, 17) that maps the 16-bit digits of a seed, and a 1, to the state that yields a later draw.
 
     That state is affine in the seed, modulo 2^128. The rows give its four 32-bit digits before any carry. Their sums
     stay below 2^53, so floating-point arithmetic is exact.
@@ -88,7 +92,7 @@ def _make_jump(draw: int) -> NDArray[np.float64]:
 
 
 def _draw_bits(seeds: Seeds, draws: range) -> Any:
-    """Return these 64-bit outputs of each generator, of shape (draws, n)."""
+    """Return the 64-bit outputs of each generator at the positions ``draws``, of shape (draws, n)."""
     digits = np.empty((17, seeds.shape[1]))
     digits[:8] = (seeds & 0xFFFF).view(np.int32)
     digits[8:16] = (seeds >> 16).view(np.int32)
@@ -97,9 +101,9 @@ def _draw_bits(seeds: Seeds, draws: range) -> Any:
     state = (jumps @ digits).astype(np.int64).view(np.uint64).reshape(4, len(draws), seeds.shape[1])
     low = state[0] + (state[1] << 32)
     high = ((state[1] + (state[0] >> 32)) >> 32) + state[2] + (state[3] << 32)
-    folded = high ^ low
+    xor_of_halves = high ^ low
     rotation = high >> 58
-    return (folded >> rotation) | (folded << (-rotation & 63))
+    return (xor_of_halves >> rotation) | (xor_of_halves << (-rotation & 63))
 
 
 def draw_uniform(seeds: Seeds, count: int) -> NDArray[np.float64]:
@@ -111,8 +115,8 @@ def draw_uniform(seeds: Seeds, count: int) -> NDArray[np.float64]:
 def draw_subsets(seeds: Seeds, used_words: int, population: Any, size: int) -> NDArray[np.int64] | None:
     """Return ``choice(population, size, replace=False, shuffle=False)`` of each generator, of shape (n, size).
 
-    The generators have already given ``used_words`` 32-bit words, and this takes ``size`` more. The population is one
-    number or n. The result is None if real generators are needed.
+    The generators have already produced ``used_words`` 32-bit words, and this draw takes ``size`` more. The population
+    is one number or n. The result is None if real generators are needed.
     """
     if not 0 < size < np.min(population) <= np.max(population) <= _LARGEST_POPULATION:
         return None
@@ -122,10 +126,10 @@ def draw_subsets(seeds: Seeds, used_words: int, population: Any, size: int) -> N
     products = words.view(np.int64) * bounds
     if ((products & 0xFFFFFFFF) < bounds).any():  # Such a word may be rejected, to avoid a bias.
         return None
-    chosen: NDArray[np.int64] = products >> 32
+    subsets: NDArray[np.int64] = products >> 32
     for step in range(1, size):
-        np.copyto(chosen[step], bounds[step] - 1, where=(chosen[:step] == chosen[step]).any(axis=0))
-    return chosen.T.copy()
+        np.copyto(subsets[step], bounds[step] - 1, where=(subsets[:step] == subsets[step]).any(axis=0))
+    return subsets.T.copy()
 
 
 @lru_cache(maxsize=16)

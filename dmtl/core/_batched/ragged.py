@@ -33,7 +33,7 @@ __all__ = ["Layout", "Ragged", "RaggedTuple", "apply_by_length", "find_layout", 
 
 
 class Layout:
-    """Where the entries of each node lie in one flat array.
+    """The positions of each node's entries in one flat array.
 
     Code that works link by link flattens its arrays, computes with plain numpy, and unflattens the result. On a single
     node (``is_single``) both steps do nothing, so the same code serves single nodes and batches.
@@ -53,7 +53,7 @@ class Layout:
 
     @cached_property
     def tail(self) -> Layout:
-        """The layout without the first entry of each node, which is usually its own."""
+        """The layout without each node's first entry, which usually belongs to the node itself and not to a link."""
         return Layout(self.lengths - 1, self.is_single)
 
     @cached_property
@@ -63,7 +63,7 @@ class Layout:
 
     @cached_property
     def groups(self) -> list[tuple[Indices, Indices]]:
-        """For each length k, the nodes (n,) that have it and the positions (n, k) of their entries."""
+        """For each length k, the nodes (n,) with k entries and the positions (n, k) of these entries."""
         groups = group_indices(self.lengths)
         return [(nodes, self.starts[nodes, None] + np.arange(self.lengths[nodes[0]])) for nodes in groups]
 
@@ -97,12 +97,12 @@ class Layout:
 
 
 def make_layout(lengths: Any) -> Layout:
-    """Return the layout of a batch whose nodes have so many entries."""
+    """Return the layout of a batch in which node i has ``lengths[i]`` entries."""
     return Layout(np.asarray(lengths, np.intp))
 
 
 def find_layout(value: Any, nodes: int) -> Layout:
-    """Return the layout of a value's first axis in a batch of so many nodes. 0 stands for a single node."""
+    """Return the layout of a value's first axis in a batch of ``nodes`` nodes. 0 stands for a single node."""
     return value.layout if issubclass(type(value), Ragged) else _make_uniform_layout(nodes, len(value))
 
 
@@ -112,7 +112,10 @@ def _make_uniform_layout(nodes: int, length: int) -> Layout:
 
 
 class Ragged(PerNode, NDArrayOperatorsMixin):
-    """An array for each node. With ``positions`` it is a view of these rows of ``buffer``."""
+    """An array for each node, whose first axes may differ in length.
+
+    The entries are the rows of ``buffer``, or only the rows at ``positions`` if these are given.
+    """
 
     def __init__(self, buffer: NDArray[Any], layout: Layout, positions: Indices | None = None) -> None:
         self.layout = layout
@@ -163,15 +166,20 @@ class Ragged(PerNode, NDArrayOperatorsMixin):
         self._split()
 
     def __getitem__(self, index: Any) -> Any:
-        first, *rest = index if type(index) is tuple else (index,)
-        if type(first) is Batched and first.dtype.kind == "i" and first.ndim == 1 and not rest:
-            if ((first.rows >= 0) & (first.rows < self.layout.lengths[:, None])).all():
-                return Batched(self._take(self.layout.starts[:, None] + first.rows))
-        elif type(first) is slice and all(part is None or type(part) in (slice, int) for part in rest):
-            buffer = self.buffer[(slice(None), *rest)]
-            if first == slice(None):
+        first_index, *other_indices = index if type(index) is tuple else (index,)
+        if (
+            type(first_index) is Batched
+            and first_index.dtype.kind == "i"
+            and first_index.ndim == 1
+            and not other_indices
+        ):
+            if ((first_index.rows >= 0) & (first_index.rows < self.layout.lengths[:, None])).all():
+                return Batched(self._take(self.layout.starts[:, None] + first_index.rows))
+        elif type(first_index) is slice and all(part is None or type(part) in (slice, int) for part in other_indices):
+            buffer = self.buffer[(slice(None), *other_indices)]
+            if first_index == slice(None):
                 return Ragged(buffer, self.layout, self._positions)
-            if first == slice(1, None) and self._positions is None and self.layout.lengths.all():
+            if first_index == slice(1, None) and self._positions is None and self.layout.lengths.all():
                 return Ragged(buffer, self.layout.tail, self.layout.tail_entries)
         return self._split()
 
@@ -210,12 +218,12 @@ class Ragged(PerNode, NDArrayOperatorsMixin):
     def _reduce(self, ufunc: np.ufunc, axis: int | None = None, initial: Any = None) -> Any:
         """Reduce by an operation whose order does not matter."""
         if axis is not None and axis % self.ndim:
-            reduced: Any = Ragged(ufunc.reduce(self.entries, axis), self.layout)
+            reduction: Any = Ragged(ufunc.reduce(self.entries, axis), self.layout)
         elif (axis is None and self.ndim > 1) or not self.layout.lengths.all():
             self._split()
         else:
-            reduced = Batched(ufunc.reduceat(self.entries, self.layout.starts))
-        return reduced if initial is None else ufunc(reduced, initial)
+            reduction = Batched(ufunc.reduceat(self.entries, self.layout.starts))
+        return reduction if initial is None else ufunc(reduction, initial)
 
     any = partialmethod(_reduce, np.logical_or)
     all = partialmethod(_reduce, np.logical_and)

@@ -1,4 +1,4 @@
-"""Test whether a product or a sum over a node batch equals, bit for bit, what each node would compute alone.
+"""Test whether a product or a sum over a node batch equals, bit for bit, the result of each single node.
 
 The order of additions depends on numpy, on the BLAS kernels, and on the shapes, strides and alignment of the operands,
 but not on their values. So each layout is tested once. The test uses random numbers, because the zeros of a first
@@ -16,9 +16,9 @@ from numpy.typing import NDArray
 __all__ = ["alone", "same_bits"]
 
 _NODES = 4
-"""The nodes in one trial. Their rows cover all alignments that occur in a batch."""
+"""The number of nodes in one trial. Their rows cover all alignments that occur in a batch."""
 _NUMBERS = 64
-"""The least number of results to compare. Two orders of addition often give the same sum by chance."""
+"""The smallest number of results to compare. Two orders of addition often give the same sum by chance."""
 _ALIGNMENT = 16
 """The alignment of a new array, in bytes."""
 
@@ -26,22 +26,22 @@ _results: dict[Any, bool] = {}
 
 
 def same_bits(
-    single: Callable[..., Any],
-    together: Callable[..., Any],
+    node_function: Callable[..., Any],
+    batch_function: Callable[..., Any],
     name: Any,
     arrays: Sequence[Any],
     is_batched: Sequence[bool],
 ) -> bool:
-    """Return whether, for arrays of this layout, ``together`` gives what ``single`` gives for each node.
+    """Return whether ``batch_function`` is bitwise equal to ``node_function`` on each node, for this memory layout.
 
     ``is_batched`` says which arrays have a row for each node, and ``name`` identifies this pair of functions.
     """
     layouts = [(array.shape[skip:], array.strides, array.dtype) for array, skip in zip(arrays, is_batched)]  # noqa: B905
     key = (name, is_batched, *layouts)
-    equal = _results.get(key)
-    if equal is None:
-        equal = _results[key] = _compare_on_random_numbers(single, together, arrays, is_batched)
-    return equal
+    is_equal = _results.get(key)
+    if is_equal is None:
+        is_equal = _results[key] = _compare_on_random_numbers(node_function, batch_function, arrays, is_batched)
+    return is_equal
 
 
 def alone(arrays: Sequence[Any], is_batched: Sequence[bool], node: int) -> list[Any]:
@@ -54,23 +54,26 @@ def alone(arrays: Sequence[Any], is_batched: Sequence[bool], node: int) -> list[
 
 
 def _compare_on_random_numbers(
-    single: Callable[..., Any], together: Callable[..., Any], arrays: Sequence[Any], is_batched: Sequence[bool]
+    node_function: Callable[..., Any],
+    batch_function: Callable[..., Any],
+    arrays: Sequence[Any],
+    is_batched: Sequence[bool],
 ) -> bool:
     rng = np.random.default_rng(0)
-    compared = 0
-    while compared < _NUMBERS:
+    comparisons = 0
+    while comparisons < _NUMBERS:
         shapes = [
-            (_NODES, *array.shape[1:]) if by_node else array.shape
-            for array, by_node in zip(arrays, is_batched, strict=True)
+            (_NODES, *array.shape[1:]) if has_node_axis else array.shape
+            for array, has_node_axis in zip(arrays, is_batched, strict=True)
         ]
-        drawn = [
+        random_arrays = [
             _copy_with_layout(rng.random(shape) * 3 - 1, array) for array, shape in zip(arrays, shapes, strict=True)
         ]
-        actual = together(*drawn)
-        expected = np.array([single(*alone(drawn, is_batched, node)) for node in range(_NODES)])
+        actual = batch_function(*random_arrays)
+        expected = np.array([node_function(*alone(random_arrays, is_batched, node)) for node in range(_NODES)])
         if (actual.shape, actual.dtype) != (expected.shape, expected.dtype) or actual.tobytes() != expected.tobytes():
             return False
-        compared += actual.size or _NUMBERS
+        comparisons += actual.size or _NUMBERS
     return True
 
 

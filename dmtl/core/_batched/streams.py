@@ -17,7 +17,7 @@ _LARGEST_SUBSET = 128
 
 
 class Streams(PerNode):
-    """A generator for each node. Mini-batches are drawn for all at once, and anything else from real generators.
+    """A generator for each node. Mini-batches are drawn for all at once, and anything else from numpy's generators.
 
     Unlike other batched values it has a state, which its subsets share.
     """
@@ -69,6 +69,6 @@ class Streams(PerNode):
         def draw(*arguments: Any, **settings: Any) -> Any:
             if name == "shuffle" or "out" in settings:
                 raise BatchError(f"{name} writes into its argument")
-            return each(lambda generator, given, named: method(generator, *given, **named), self, arguments, settings)
+            return each(lambda generator, args, kwargs: method(generator, *args, **kwargs), self, arguments, settings)
 
         return draw

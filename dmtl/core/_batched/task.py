@@ -17,14 +17,17 @@ __all__ = ["FALLBACK_LISTENERS", "BatchedTask"]
 _CACHED_SUBSETS = 8
 """The number of subsets of a batch that are cached. Each holds its own copy of its tasks' rows."""
 _LARGE_GROUP = 30
-"""From this many tasks with equally many rows on, their batched gradient is faster than a plain loop of products."""
+"""The smallest number of tasks with equally many rows whose batched gradient is faster than a loop of products."""
 
 FALLBACK_LISTENERS: list[Callable[[str, Exception], None]] = []
-"""Functions that are told which work could not be batched, and why. ``core/`` itself writes no log."""
+"""Callbacks that receive the name of a computation that could not be batched, and the error.
+
+``core/`` itself writes no log.
+"""
 
 
 class _TaskGroup(Alike):
-    """Tasks that compute a method together."""
+    """A group of tasks on which one of their Python methods can be called as a batch."""
 
     @cached_property
     def _sampled_rows(self) -> Any:
@@ -36,10 +39,10 @@ class _TaskGroup(Alike):
 
 
 class BatchedTask(Alike):
-    """Tasks of one class. Each method finds out separately which of the tasks can compute it together.
+    """Tasks of one class, presented as one. Each of their Python methods divides them into its own groups.
 
     A gradient needs equally many rows, because padding with zeros would change its last bits. A proximal map by an
-    eigendecomposition does not. Tasks that fit into no group compute one by one.
+    eigendecomposition does not need that. Tasks that fit into no group are called one by one.
     """
 
     def __init__(self, members: Sequence[Any], origin: tuple[BatchedTask, Indices] | None = None) -> None:
@@ -55,10 +58,13 @@ class BatchedTask(Alike):
 
     @cached_property
     def _uneven_gradients(self) -> Callable[[Any], Any] | None:
-        """What the class of the tasks offers for the gradients of many that differ in their numbers of rows."""
+        """The function that computes all gradients of tasks with unequal numbers of rows.
+
+        It is None if the tasks' class offers no such function, or if groups of equally large tasks are faster.
+        """
         prepare = getattr(self._members[0], "_prepare_gradients", None)
-        sizes = len({task.training_rows for task in self._members})
-        if prepare is None or sizes == 1 or _LARGE_GROUP * sizes <= len(self._members):
+        distinct_sizes = len({task.training_rows for task in self._members})
+        if prepare is None or distinct_sizes == 1 or _LARGE_GROUP * distinct_sizes <= len(self._members):
             return None
         return prepare(self._members)  # type: ignore[no-any-return]
 
@@ -78,27 +84,27 @@ class BatchedTask(Alike):
     def _call(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """Call a method of all tasks, in as few groups as possible, and remember the groups for the next call."""
         count = len(self._members)
-        known_groups, singles = self._divisions.get(function) or ([np.arange(count)], np.arange(0))
-        pending = list(known_groups)
+        cached_groups, singles = self._divisions.get(function) or ([np.arange(count)], np.arange(0))
+        pending_groups = list(cached_groups)
         groups = []
         results = []
         streams = [argument for argument in (*args, *kwargs.values()) if type(argument) is Streams]
         has_lost_draws = False
-        while pending:
-            indices = pending.pop()
+        while pending_groups:
+            indices = pending_groups.pop()
             group_args, group_kwargs = (args, kwargs) if len(indices) == count else taken((args, kwargs), indices)
             progress = [stream.describe_progress() for stream in streams]
             try:
                 results.append(function(self._group(indices), *group_args, **group_kwargs))
                 groups.append(indices)
-            except Exception as error:  # A real error is raised again when a task computes alone.
+            except Exception as error:  # A real error is raised again in the call for a single task.
                 has_lost_draws |= progress != [stream.describe_progress() for stream in streams]
-                smaller_groups, left_over = split_after(error, indices)
+                smaller_groups, failed_tasks = split_after(error, indices)
                 # Subsets change from round to round, and would repeat what the whole batch has reported.
-                for listener in FALLBACK_LISTENERS if len(left_over) and not self._origin else ():
-                    listener(f"{function.__qualname__} of {len(left_over)} of {count} tasks", error)
-                pending += smaller_groups
-                singles = np.sort(np.concatenate((singles, left_over)))
+                for listener in FALLBACK_LISTENERS if len(failed_tasks) and not self._origin else ():
+                    listener(f"{function.__qualname__} of {len(failed_tasks)} of {count} tasks", error)
+                pending_groups += smaller_groups
+                singles = np.sort(np.concatenate((singles, failed_tasks)))
         self._divisions[function] = (groups, singles)
         if has_lost_draws:
             raise BatchError("an attempt that failed has used up random numbers")
@@ -108,9 +114,10 @@ class BatchedTask(Alike):
 
     def _call_singly(self, function: Callable[..., Any], args: Any, kwargs: Any, indices: Indices) -> Any:
         calls = zip(self._pick(indices), pick(args, indices), pick(kwargs, indices), strict=True)
-        return to_batch([function(task, *positional, **named) for task, positional, named in calls])
+        return to_batch([function(task, *task_args, **task_kwargs) for task, task_args, task_kwargs in calls])
 
     def _group(self, indices: Indices) -> Alike:
+        """Return the cached group of the tasks at these indices, and create it on first use."""
         if len(indices) == len(self._members):
             return self._whole
         key = indices.tobytes()

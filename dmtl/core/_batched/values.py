@@ -61,7 +61,7 @@ __all__ = [
 ]
 
 SUCCESSOR = "dmtl.core.types"
-"""Where programs that import this module by its former path now find ``number``, ``each`` and ``either``."""
+"""The module to which programs are referred that import ``number``, ``each`` or ``either`` by a former path."""
 
 T = TypeVar("T")
 Indices = NDArray[np.intp]
@@ -106,25 +106,24 @@ def group_indices(keys: NDArray[Any]) -> list[Indices]:
 
 
 class PerNode:
-    """The base class of batched values other than plain arrays. They tell ``taken`` and ``pick`` how to divide them."""
+    """The base class of batched values other than ``Batched``. ``taken`` and ``pick`` divide them by its methods."""
 
     __slots__ = ()
 
     def _count(self) -> int:
-        """Return the number of nodes."""
         raise NotImplementedError
 
     def _subset(self, indices: Indices) -> Any:
-        """Return the batched value of some nodes."""
+        """Return one batched value for the nodes at these indices."""
         raise NotImplementedError
 
     def _pick(self, indices: Indices) -> list[Any]:
-        """Return the plain values of some nodes."""
+        """Return a plain value for each of the nodes at these indices."""
         raise NotImplementedError
 
 
 class RankSet(tuple[int, ...]):
-    """A long tuple of ranks that all nodes share. It is searched in constant time, and never taken apart."""
+    """A long tuple of ranks that all nodes share. It is searched in constant time, and batching treats it as a leaf."""
 
     @cached_property
     def _set(self) -> frozenset[int]:
@@ -138,12 +137,12 @@ class RankSet(tuple[int, ...]):
         return bool(Batched(self.mark(rank.rows))) if type(rank) is Batched else rank in self._set
 
     def mark(self, ranks: NDArray[np.int64]) -> NDArray[np.bool_]:
-        """Return which of these ranks are among its own."""
+        """Return a mask that is true for each of ``ranks`` that is in this set."""
         return self._table.take(ranks, mode="clip")
 
 
 def on_any_node(condition: Any) -> Any:
-    """Return where a condition holds on at least one node, so that all nodes of a batch take the same branch."""
+    """Reduce a condition by ``any`` over the nodes, so that all nodes of a batch take the same branch."""
     return condition.rows.any(axis=0) if type(condition) is Batched else condition
 
 
@@ -162,7 +161,7 @@ def number(value: Any) -> float:
 
 
 def each(function: Callable[..., T], *arguments: Any) -> T:
-    """Return ``function(*arguments)``, node by node where an argument is batched; the function must be pure."""
+    """Return ``function(*arguments)``, computed node by node if an argument is batched. The function must be pure."""
     nodes = count_nodes(arguments)
     if not nodes:
         return function(*arguments)
@@ -179,35 +178,35 @@ def either(condition: Any, first: float, second: float) -> float:
     return result  # type: ignore[no-any-return]
 
 
-def _binary(ufunc: np.ufunc, reflected: bool = False) -> Callable[[Batched, Any], Any]:
+def _binary(ufunc: np.ufunc, is_reflected: bool = False) -> Callable[[Batched, Any], Any]:
     """Create the method for a binary operator."""
 
     def method(self: Batched, other: Any) -> Any:
-        kind = type(other)
-        if self.weak and (kind in _PYTHON or (kind is Batched and other.weak)):
-            return _as_python(ufunc, *((other, self) if reflected else (self, other)))
-        mine = self.rows
-        theirs = other
-        if kind is Batched and not (self.weak or other.weak) and other.rows.ndim == mine.ndim:
-            theirs = other.rows
-        elif kind not in _PYTHON:
-            if issubclass(kind, PerNode):
+        other_type = type(other)
+        if self.weak and (other_type in _PYTHON or (other_type is Batched and other.weak)):
+            return _as_python(ufunc, *((other, self) if is_reflected else (self, other)))
+        self_rows = self.rows
+        other_rows = other
+        if other_type is Batched and not (self.weak or other.weak) and other.rows.ndim == self_rows.ndim:
+            other_rows = other.rows
+        elif other_type not in _PYTHON:
+            if issubclass(other_type, PerNode):
                 return NotImplemented
-            mine, theirs = aligned(self, other)
-        return Batched(ufunc(theirs, mine) if reflected else ufunc(mine, theirs))
+            self_rows, other_rows = aligned(self, other)
+        return Batched(ufunc(other_rows, self_rows) if is_reflected else ufunc(self_rows, other_rows))
 
     return method
 
 
 def _in_place(ufunc: np.ufunc) -> Callable[[Batched, Any], Any]:
     """Create the method for an augmented assignment, which modifies an array but replaces a number."""
-    plain = _binary(ufunc)
-    return lambda self, other: ufunc(self, other, out=self) if self.rows.ndim > 1 else plain(self, other)
+    binary_operator = _binary(ufunc)
+    return lambda self, other: ufunc(self, other, out=self) if self.rows.ndim > 1 else binary_operator(self, other)
 
 
 def _method(function: Any) -> Callable[..., Any]:
     """Create a method that calls a function of numpy."""
-    return lambda self, *more, **settings: self.__array_function__(function, (), (self, *more), settings)
+    return lambda self, *arguments, **settings: self.__array_function__(function, (), (self, *arguments), settings)
 
 
 class Batched:
@@ -281,10 +280,10 @@ class Batched:
         return FUNCTIONS[np.matmul](len(self.rows), other, self)
 
     def __bool__(self) -> bool:
-        true = np.count_nonzero(rows := self.rows.reshape(len(self.rows)))
-        if 0 < true < len(rows):
+        true_count = np.count_nonzero(rows := self.rows.reshape(len(self.rows)))
+        if 0 < true_count < len(rows):
             raise SplitError(rows.astype(bool))
-        return bool(true)
+        return bool(true_count)
 
     def __float__(self) -> float:
         return float(self._common_value())
@@ -296,7 +295,7 @@ class Batched:
         return operator.index(self._common_value())
 
     def _common_value(self) -> Any:
-        """Return the number that all nodes share; raise SplitError if they differ."""
+        """Return the number that all nodes share. Raises SplitError if their numbers differ."""
         rows = self.rows.reshape(len(self.rows))
         if rows.tobytes() != rows[:1].tobytes() * len(rows):
             raise SplitError(rows.view(f"u{rows.itemsize}"))
@@ -327,8 +326,8 @@ class Batched:
             return Batched(self.rows[(slice(None), *index)])
         if self._selects_all(index):
             return self.copy()
-        if (selected := self._take_rows(index)) is not None:
-            return selected
+        if (selection := self._take_rows(index)) is not None:
+            return selection
         full_index = _extend_index(index, len(self.rows))
         result = each(operator.getitem, self, index) if full_index is None else Batched(self.rows[full_index].copy())
         # On a single node an integer index gives a view. Here it gives a copy, so a write would be lost.
@@ -351,17 +350,27 @@ class Batched:
                 row[node_index] = part
 
     def _take_rows(self, index: tuple[Any, ...]) -> Batched | None:
-        """Select by one vector of indices for each node, as of a mini-batch. ``take`` is faster than indexing."""
-        chosen = index[0].rows if len(index) == 1 and type(index[0]) is Batched else None
-        if chosen is None or chosen.dtype.kind != "i" or chosen.ndim != 2 or not self.rows.flags.c_contiguous:
+        """Select rows by one index vector for each node, as for a mini-batch, or return None for any other index.
+
+        ``take`` is faster than indexing.
+        """
+        row_indices = index[0].rows if len(index) == 1 and type(index[0]) is Batched else None
+        if (
+            row_indices is None
+            or row_indices.dtype.kind != "i"
+            or row_indices.ndim != 2
+            or not self.rows.flags.c_contiguous
+        ):
             return None
         nodes, length, *shape = self.rows.shape
-        if not (chosen.size and chosen.min() >= 0 and chosen.max() < length):
+        if not (row_indices.size and row_indices.min() >= 0 and row_indices.max() < length):
             return None
-        return Batched(self.rows.reshape(nodes * length, *shape).take(chosen + length * np.arange(nodes)[:, None], 0))
+        return Batched(
+            self.rows.reshape(nodes * length, *shape).take(row_indices + length * np.arange(nodes)[:, None], 0)
+        )
 
     def _selects_all(self, index: tuple[Any, ...]) -> bool:
-        """Return whether an index is a mask that is true everywhere, as that of valid messages usually is."""
+        """Return whether an index is a mask that is true everywhere, as the mask of valid messages usually is."""
         mask = index[0].rows if len(index) == 1 and type(index[0]) is Batched else None
         return mask is not None and mask.dtype == bool and mask.shape == self.rows.shape[:2] and bool(mask.all())
 
@@ -406,7 +415,7 @@ class Batched:
         return Batched(self.rows.copy())
 
     def view(self) -> Batched:
-        """Return the same memory, with flags of its own."""
+        """Return a view of the same memory, with flags of its own."""
         return Batched(self.rows.view())
 
     def reshape(self, *shape: Any) -> Batched:
@@ -423,7 +432,7 @@ class Batched:
         return Batched(self.rows.swapaxes(first + (first >= 0), second + (second >= 0)))
 
     def tolist(self) -> Any:
-        """Return Python numbers, in lists."""
+        """Return the values as nested lists of batched Python numbers."""
         if self.rows.ndim > 1:
             return [part.tolist() for part in self]
         return _batch_numbers(self.rows.astype(type(_KINDS[self.rows.dtype.kind])))
@@ -435,7 +444,10 @@ class Alike(PerNode):
     def __init__(self, members: Sequence[Any], origin: tuple[Alike, Indices] | None = None) -> None:
         self._members = members
         self._origin = origin
-        """The larger batch of which these are a subset. Selecting from its attributes is faster than batching anew."""
+        """The larger batch of which these objects are a subset, and their indices in it.
+
+        Selecting from its attributes is faster than batching anew.
+        """
         self._uneven_attributes: set[str] = set()
 
     @property  # type: ignore[misc]
@@ -447,19 +459,23 @@ class Alike(PerNode):
         return f"<{type(self).__name__} of {len(self._members)} {self.__class__.__name__}>"
 
     def __getattr__(self, name: str) -> Any:
-        first = getattr(self._members[0], name)
-        if type(first) is MethodType and first.__self__ is self._members[0] and type(first.__func__) is FunctionType:
-            return self._bind(first.__func__)
+        first_attribute = getattr(self._members[0], name)
+        if (
+            type(first_attribute) is MethodType
+            and first_attribute.__self__ is self._members[0]
+            and type(first_attribute.__func__) is FunctionType
+        ):
+            return self._bind(first_attribute.__func__)
         value = self.__dict__[name] = self._batch_attribute(name)
         return value
 
     def _batch_attribute(self, name: str) -> Any:
         if self._origin and name not in self._origin[0]._uneven_attributes:
-            whole, indices = self._origin
+            parent_batch, indices = self._origin
             try:
-                return taken(getattr(whole, name), indices)
+                return taken(getattr(parent_batch, name), indices)
             except BatchError:
-                whole._uneven_attributes.add(name)
+                parent_batch._uneven_attributes.add(name)
         return to_batch([getattr(member, name) for member in self._members])
 
     def _bind(self, function: Callable[..., Any]) -> Callable[..., Any]:
@@ -500,16 +516,18 @@ def aligned(*operands: Any, ndim: int = 0) -> list[Any]:
     return values
 
 
-def compared(single: Callable[..., Any], together: Callable[..., Any], key: Any, *operands: Any) -> Any:
-    """Apply ``together`` to the batched arrays if it has the bits of ``single``, or else ``single`` to each node.
+def compared(node_function: Callable[..., Any], batch_function: Callable[..., Any], key: Any, *operands: Any) -> Any:
+    """Apply ``batch_function`` to the batch if the result is bitwise equal to that of ``node_function`` on each node.
+
+    Otherwise apply ``node_function`` node by node.
 
     ``key`` identifies this pair of functions in the cache of such comparisons.
     """
     is_batched = tuple([type(value) is Batched for value in operands])
     arrays = [value.rows if type(value) is Batched else value for value in operands]
-    if same_bits(single, together, key, arrays, is_batched):
-        return Batched(together(*arrays))
-    return to_batch([single(*alone(arrays, is_batched, node)) for node in range(count_nodes(operands))])
+    if same_bits(node_function, batch_function, key, arrays, is_batched):
+        return Batched(batch_function(*arrays))
+    return to_batch([node_function(*alone(arrays, is_batched, node)) for node in range(count_nodes(operands))])
 
 
 def _as_python(ufunc: np.ufunc, left: Any, right: Any) -> Batched:
@@ -525,14 +543,14 @@ def _as_python(ufunc: np.ufunc, left: Any, right: Any) -> Batched:
 
 def _call_by_node(function: Callable[..., Any], arguments: Any, settings: Any) -> Any:
     """Call a function of numpy for each node."""
-    result = each(lambda given, named: function(*given, **named), arguments, settings)
+    result = each(lambda args, kwargs: function(*args, **kwargs), arguments, settings)
     if result is None:
         raise BatchError(f"{function.__name__} writes into its argument")
     return result
 
 
 def _is_basic(part: Any) -> bool:
-    """Return whether part of an index selects a view."""
+    """Return whether part of an index is basic indexing in numpy's sense, which selects a view."""
     return type(part) in (slice, int) or part is None or part is ... or issubclass(type(part), np.integer)
 
 
@@ -567,7 +585,7 @@ def _batch_numbers(rows: Any) -> Any:
 
 
 def count_nodes(tree: Any) -> int:
-    """Return the number of nodes of the batched values in nested tuples, lists and dicts; 0 if there are none."""
+    """Return the number of nodes of the batched values in nested tuples, lists and dicts, or 0 if there are none."""
     if type(tree) is Batched:
         return len(tree.rows)
     if issubclass(type(tree), PerNode):
@@ -579,14 +597,14 @@ def count_nodes(tree: Any) -> int:
 
 
 def rebuild(tree: Any, parts: Any) -> Any:
-    """Return a tuple, list or dict like ``tree`` with other ``parts``."""
+    """Return a tuple, list or dict like ``tree``, with ``parts`` as its children."""
     if type(tree) is dict:
         return dict(zip(tree, parts, strict=True))
     return list(parts) if type(tree) is list else tuple.__new__(type(tree), parts)
 
 
 def list_children(tree: Any) -> Any:
-    """Return the parts of a tuple, list or dict; None for anything else."""
+    """Return the children of a tuple, list or dict, or None for any other value."""
     kind = type(tree)
     if kind is dict:
         return tree.values()
@@ -615,7 +633,7 @@ def to_batch(values: Sequence[Any]) -> Any:
     if type(first) is np.ndarray:
         if first.nbytes > LARGEST:
             raise BatchError("arrays are too large to gain from a batch")
-        # BLAS adds in another order on a matrix that is stored by columns.
+        # BLAS adds in another order on a column-major matrix.
         _require_equal([(value.shape, value.dtype, value.flags.fnc) for value in values])
         return Batched(np.array([value.T for value in values])).T if first.flags.fnc else Batched(np.array(values))
     if list_children(first) is not None:
@@ -630,31 +648,31 @@ def to_batch(values: Sequence[Any]) -> Any:
     return first
 
 
-def from_batch(tree: Any, nodes: int, listed: bool = False) -> list[Any]:
-    """Return each node's value. Arrays may share memory with the batch; with ``listed`` they become lists."""
-    return pick(tree, np.arange(nodes), listed)
+def from_batch(tree: Any, nodes: int, as_lists: bool = False) -> list[Any]:
+    """Return each node's value. Arrays may share memory with the batch, or become lists with ``as_lists``."""
+    return pick(tree, np.arange(nodes), as_lists)
 
 
-def pick(tree: Any, indices: Indices, listed: bool = False) -> list[Any]:
-    """Return the values of the nodes at these ascending indices, as ``from_batch`` does for all."""
+def pick(tree: Any, indices: Indices, as_lists: bool = False) -> list[Any]:
+    """Return a plain value for each node at these ascending indices, as ``from_batch`` does for all nodes."""
     if type(tree) is Batched:
         rows = tree.rows if len(indices) == len(tree.rows) else tree.rows[indices]
-        if tree.weak or listed:
+        if tree.weak or as_lists:
             return list(rows.tolist())
-        # Some kernels of BLAS add in another order if a vector is not aligned as a fresh one is.
+        # Some kernels of BLAS add in another order if a vector is not aligned like a newly allocated one.
         return list(rows) if rows.ndim == 1 or not rows.strides[0] % 16 else [row.copy("K") for row in rows]
     if issubclass(type(tree), PerNode):
         return list(tree._pick(indices))
     if not count_nodes(tree):
         return [tree] * len(indices)
-    parts = zip(*[pick(part, indices, listed) for part in list_children(tree)], strict=True)
+    parts = zip(*[pick(part, indices, as_lists) for part in list_children(tree)], strict=True)
     if type(tree) is dict:
         return list(map(dict, map(zip, repeat(tuple(tree)), parts)))
     return list(map(list if type(tree) is list else partial(tuple.__new__, type(tree)), parts))
 
 
 def taken(tree: Any, indices: Indices) -> Any:
-    """Select the values of the nodes at these indices."""
+    """Return a smaller batch that holds only the values of the nodes at these indices."""
     if type(tree) is Batched:
         return _batch_numbers(tree.rows[indices]) if tree.weak and len(indices) else Batched(tree.rows[indices])
     if issubclass(type(tree), PerNode):
@@ -683,9 +701,9 @@ def joined(trees: Sequence[Any], groups: Sequence[Indices]) -> Any:
         raise BatchError("nodes have arrays of different shapes")
     nodes = sum(map(len, groups))
     shape = arrays[0].shape[1:]
-    by_columns = arrays[0][0].flags.fnc
-    result = Batched(np.empty((nodes, *(shape[::-1] if by_columns else shape)), arrays[0].dtype))
-    result = result.T if by_columns else result
+    is_column_major = arrays[0][0].flags.fnc
+    result = Batched(np.empty((nodes, *(shape[::-1] if is_column_major else shape)), arrays[0].dtype))
+    result = result.T if is_column_major else result
     for rows, indices in zip(arrays, groups, strict=True):
         result.rows[indices] = rows
     return _batch_numbers(result.rows) if first.__class__ in _PYTHON else result

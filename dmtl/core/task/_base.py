@@ -1,4 +1,4 @@
-"""The base class of tasks: what every method may ask of a rank's data and loss."""
+"""The base class of tasks, which gives every method access to a rank's data and loss."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ class Layer(NamedTuple):
     """One named part of a parameter vector."""
 
     where: slice
-    """Its position in the vector."""
+    """The layer's position in the vector."""
     shape: tuple[int, ...]
-    """Its shape as an array. The last axis is that of the outputs."""
+    """The layer's shape as an array. The last axis is that of the outputs."""
 
 
 _NO_LAYERS: Mapping[str, Layer] = MappingProxyType({})
@@ -67,7 +67,7 @@ class Task(Component, ABC):
 
     @default
     def has_news(self) -> bool:
-        """Whether an evaluation is due. The task of a user's own loop says no until that loop logs metrics."""
+        """Whether an evaluation is due. The task of a user's own loop returns False until that loop logs metrics."""
         return True
 
     @abstractmethod
@@ -138,7 +138,7 @@ class Task(Component, ABC):
         return {}
 
     def statistics(self, w: Vec) -> Vec:
-        """Compute what predictions need from the training rows, such as the running means of batch normalisation.
+        """Compute statistics of the training rows that predictions need, such as the means of batch normalisation.
 
         Parameters
         ----------
@@ -158,7 +158,7 @@ class Task(Component, ABC):
         Parameters
         ----------
         found : ndarray of shape (n_statistics,)
-            What `statistics` returned.
+            The result of `statistics`.
 
         Returns
         -------
@@ -193,7 +193,8 @@ class Task(Component, ABC):
         Parameters
         ----------
         rng : numpy.random.Generator
-            A stream that is the same on all ranks, because averaging differently initialised networks destroys them.
+            A stream that is the same on all ranks, because averaging differently initialised neural networks destroys
+            them.
 
         Returns
         -------
@@ -208,7 +209,7 @@ class Task(Component, ABC):
         return _NO_LAYERS
 
     def _list_tensor_shapes(self, layer: str) -> list[tuple[int, ...]]:
-        """Return the shapes of the PyTorch tensors in a layer, whose outputs are the first axis, if it has any."""
+        """Return the shapes of a layer's PyTorch tensors, if it has any. Their first axis is that of the outputs."""
         return []
 
     @default

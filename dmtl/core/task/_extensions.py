@@ -1,4 +1,4 @@
-"""What some methods ask of a task beyond its gradient, a class for each ability."""
+"""The abilities beyond a gradient that some methods require of a task, with one class for each."""
 
 from __future__ import annotations
 
@@ -265,7 +265,7 @@ class Clipping(Task):
         clip : float
             The largest norm of one row's gradient.
         order : {1, 2}
-            Which norm is meant.
+            The order of the norm.
 
         Returns
         -------
