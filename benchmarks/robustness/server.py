@@ -47,14 +47,18 @@ class Server:
         """Yield w_t = m + v_t with ridges on both; the intercepts have ridges of their own."""
         point = np.zeros((self.shape[0] + 1, *self.shape[1:]))
         for level, common, ridge in product((0.1, 10.0), (1.0, 30.0), np.geomspace(1000, 1, 7)):
-            mean, own = self.deviations(1 / common, 100.0), self.deviations(1 / ridge, level)
+            models, point = self.fit(self.deviations(1 / common, 100.0), self.deviations(1 / ridge, level), point)
+            yield models
 
-            def penalised(p, mean=mean, own=own):
-                value, slope = self.loss(p[0] * mean + p[1:] * own)
-                return value + np.vdot(p, p) / 2, np.concatenate(([slope.sum(axis=0) * mean], slope * own)) + p
+    def fit(self, mean: np.ndarray, own: np.ndarray, start: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the models m + v_t for the prior standard deviations of both parts, and a start for the next fit."""
 
-            point = _minimiser(penalised, point)
-            yield point[0] * mean + point[1:] * own
+        def penalised(p):
+            value, slope = self.loss(p[0] * mean + p[1:] * own)
+            return value + np.vdot(p, p) / 2, np.concatenate(([slope.sum(axis=0) * mean], slope * own)) + p
+
+        point = _minimiser(penalised, start)
+        return point[0] * mean + point[1:] * own, point
 
     def trace_norm(self) -> Iterator[np.ndarray]:
         """Yield the minimisers with the trace norm of the weights, as (|A|^2 + |B|^2) / 2 for W = A B."""

@@ -1,0 +1,119 @@
+"""Test errors on five benchmarks of multi-task learning, with all their tasks, without and with a Byzantine fifth.
+
+    dmtl fetch school computer-survey landmine parkinsons wisdm
+    python benchmarks/robustness/five_sets.py [--sets school wisdm] [--seeds 101 102]
+
+The script prints a row for each run. benchmarks/defence.md describes the runs and has their summaries. Finished runs
+are kept in .cache/ until the table is printed, so the same command goes on after an interruption.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import sys
+import warnings
+from collections.abc import Sequence
+from itertools import product
+from pathlib import Path
+from time import process_time
+from typing import Any
+
+import numpy as np
+from sklearn.metrics import roc_auc_score
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+
+import dmtl
+from benchmarks.harness import ROOT, parser, say, table
+from benchmarks.robustness.tuned_server import CENTRAL_FITS, measure_test_errors
+from benchmarks.runner.results import digest_sources, replace_file
+from dmtl.data import Dataset
+
+TEST_SHARES = {"school": 0.8, "computer-survey": 0.6, "landmine": 0.9, "parkinsons": 0.9, "wisdm": 0.8}
+SEEDS = (101, 102, 103, 104, 105)
+TOPOLOGY = "random-regular:d=6"
+ALONE = "local:best=true"
+ATTACKS = {
+    ALONE: (),
+    **dict.fromkeys(CENTRAL_FITS, ()),
+    "auto": ("label-flip", "forge"),
+    "empirical-bayes": ("label-flip", "alie", "fang-trim"),
+    "laplacian:strength=auto/median": ("label-flip", "alie", "ipm", "fang-trim"),
+}
+"""Each method, with its screen after a slash, and the attacks that reach its models."""
+RUNS = [(method, attack) for method, attacks in ATTACKS.items() for attack in ("none", *attacks)]
+HEAD = ("set", "seed", "method", "attack", "error", "honest used", "Byzantine used", "seconds")
+
+
+def read_tasks(settings: dict[str, Any], standardise: str) -> list[Dataset]:
+    """Return the training and test rows of each task, as the runs with these settings divide them."""
+    plan = dmtl.plan(dmtl.load(settings | {"algorithm": "local", "standardise": standardise}))
+    return [plan.dataset(rank) for rank in range(plan.topology.size)]
+
+
+def measure_ranking_errors(tasks: Sequence[Dataset], models: np.ndarray) -> np.ndarray:
+    """Return 1 - AUC on the test rows of each task."""
+    pairs = zip(tasks, models, strict=True)
+    return np.array([1 - roc_auc_score(data.test_y, data.test_x @ model.ravel()[:-1]) for data, model in pairs])
+
+
+def format_shares_used(result: dmtl.Result) -> list[str]:
+    """Return the mean shares of honest and of Byzantine messages that were used; empty if the run has no record."""
+    ranks = [rank for rank in result.defence.ranks if rank.weight is not None] if result.defence else []
+    groups = ([rank.weight for rank in ranks if rank.byzantine == is_byzantine] for is_byzantine in (False, True))
+    return [f"{np.mean(weights):.2f}" if weights else "" for weights in groups]
+
+
+def measure_run(name: str, seed: int, method: str, attack: str) -> list[str]:
+    """Return the row of a run. Its error is the mean over the tasks that are honest under attack."""
+    start = process_time()
+    settings = {"data": name, "test": TEST_SHARES[name], "seed": seed}
+    is_ranked = name == "landmine"  # Mines are so rare that the error rate says nothing.
+    tasks = read_tasks(settings, "common" if method in CENTRAL_FITS else "none")
+    attackers = sorted(np.random.default_rng(seed).permutation(len(tasks))[: len(tasks) // 5].tolist())
+    if method in CENTRAL_FITS:
+        errors = (measure_ranking_errors if is_ranked else measure_test_errors)(tasks, CENTRAL_FITS[method](tasks))
+        shares = ["", ""]
+    else:
+        algorithm, _, screen = method.partition("/")
+        if screen:
+            settings["screen"] = screen
+        if attack != "none":
+            settings |= {"byzantine": attackers, "poison" if attack == "label-flip" else "attack": attack}
+        result = dmtl.simulate(TOPOLOGY, algorithm=algorithm, every=10**6, twin=False, baseline=False, **settings)
+        metric = "test_error" if tasks[0].classes else "test_rmse"
+        errors = measure_ranking_errors(tasks, result.models) if is_ranked else result.summary()[metric].to_numpy()
+        shares = format_shares_used(result)
+    error = np.delete(errors, attackers).mean()
+    return [name, str(seed), method, attack, f"{error:.5g}", *shares, f"{process_time() - start:.1f}"]
+
+
+def measure_runs(runs: Sequence[tuple[str, int, str, str]], journal: Path) -> list[list[str]]:
+    """Return the row of each run, and keep the finished ones in a file until all are done."""
+    rows = json.loads(journal.read_text("utf-8")) if journal.exists() else []
+    journal.parent.mkdir(exist_ok=True)
+    for run in runs[len(rows) :]:
+        rows.append(measure_run(*run))
+        replace_file(journal, json.dumps(rows))
+        say(" ".join(rows[-1]))
+    journal.unlink()
+    return rows
+
+
+def main() -> None:
+    flags = parser(__doc__)
+    flags.add_argument("--sets", nargs="+", choices=TEST_SHARES, default=list(TEST_SHARES))
+    flags.add_argument("--seeds", type=int, nargs="+", default=SEEDS)
+    options = flags.parse_args()
+    warnings.simplefilter("ignore")  # Many of these runs are beyond any guarantee.
+    runs = [(name, seed, *run) for seed, name, run in product(options.seeds, options.sets, RUNS)]
+    digest = hashlib.sha256(repr((runs, digest_sources(ROOT))).encode()).hexdigest()[:16]
+    try:
+        print(table(HEAD, measure_runs(runs, ROOT / ".cache" / f"five-sets-{digest}.json")))
+    except dmtl.ConfigError as error:
+        sys.exit(str(error))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,117 @@
+"""Central fits with the rows of all tasks, whose penalties are chosen by cross-validation on the training rows.
+
+They share nothing with dmtl's methods. Task t has the model m + v_t, with a ridge on the common part m and another on
+its own part v_t (Evgeniou and Pontil, KDD 2004). Models have the shape (tasks, features + 1, scores), intercepts last.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import cache, partial
+
+import numpy as np
+
+from benchmarks.robustness.server import Server
+from dmtl.data import Dataset
+
+FOLDS = 3
+EM_STEPS = 100
+START = {"common": 1.0, "slopes": 0.1, "intercept": 10.0}
+"""The prior variances, or inverse ridges, of the common slopes and of a task's own slopes and intercept."""
+FACTOR = 4.0
+MAX_MOVES = 10
+
+Fit = Callable[[Server], np.ndarray]
+
+
+def solve_least_squares(server: Server, common: np.ndarray, own: np.ndarray) -> tuple[np.ndarray, ...]:
+    """Return m, all v_t and their covariances for unit noise, given the prior standard deviations of both parts."""
+    grams = server.x.mT @ server.x
+    moments = server.x.mT @ server.y
+    scales = own * own.T
+    covariances = scales * np.linalg.inv(scales * grams + np.eye(len(own)))
+    gains = grams @ covariances
+    precision = (grams - gains @ grams).sum(axis=0) + np.diag(common[:, 0] ** -2)
+    mean = np.linalg.solve(precision, (moments - gains @ moments).sum(axis=0))
+    return mean, covariances @ (moments - grams @ mean), covariances
+
+
+def fit_mean_regularised(server: Server, common: float, slopes: float = 0.0, intercept: float = 0.0) -> np.ndarray:
+    """Return the models for these prior variances. By default all tasks have one model."""
+    deviations = server.deviations(common, 100.0), server.deviations(slopes, intercept)
+    if server.classes:
+        return server.fit(*deviations, np.zeros((server.shape[0] + 1, *server.shape[1:])))[0]
+    mean, own_parts, _ = solve_least_squares(server, *deviations)
+    return mean + own_parts
+
+
+def fit_random_slopes(server: Server, common: float) -> np.ndarray:
+    """Return regressions in which each feature has its own ridge on v_t, learnt by expectation maximisation."""
+    grams = server.x.mT @ server.x
+    own = server.deviations(0.1, 10.0)
+    noise = 0.1
+    for _ in range(EM_STEPS):
+        mean, own_parts, covariances = solve_least_squares(server, server.deviations(common, 100.0), own)
+        variances = own_parts[..., 0] ** 2 + noise * covariances.diagonal(axis1=1, axis2=2)
+        residuals = server.y - server.x @ (mean + own_parts)
+        noise = (np.vdot(residuals, residuals) + noise * np.vdot(grams, covariances)) / grams[:, -1, -1].sum()
+        own = np.sqrt(variances.mean(axis=0) / noise)[:, None]
+    return mean + own_parts
+
+
+def select_fold(tasks: Sequence[Dataset], fold: int, is_held_out: bool) -> Server:
+    """Return the rows of a fold, or all other training rows."""
+    masks = ((np.arange(len(data.y)) % FOLDS == fold) == is_held_out for data in tasks)
+    return Server([replace(data, x=data.x[mask], y=data.y[mask]) for data, mask in zip(tasks, masks, strict=True)])
+
+
+def cross_validate(tasks: Sequence[Dataset], fit: Fit) -> float:
+    """Return the loss of all training rows, each under the models that were fitted without its fold."""
+    models = (fit(select_fold(tasks, fold, is_held_out=False)) for fold in range(FOLDS))
+    return sum(select_fold(tasks, fold, is_held_out=True).loss(model)[0] for fold, model in enumerate(models))
+
+
+def choose_variances(tasks: Sequence[Dataset], start: dict[str, float]) -> dict[str, float]:
+    """Return the variances at which a coordinate search no longer lowers the cross-validated loss."""
+
+    @cache
+    def compute_loss(**variances: float) -> float:
+        return cross_validate(tasks, partial(fit_mean_regularised, **variances))
+
+    choice = start
+    for _ in range(MAX_MOVES):  # Once the search has ended, the cache answers.
+        for name in start:
+            candidates = [choice | {name: choice[name] * factor} for factor in (1, 1 / FACTOR, FACTOR)]
+            choice = min(candidates, key=lambda variances: compute_loss(**variances))
+    return choice
+
+
+def fit_one_model(tasks: Sequence[Dataset]) -> np.ndarray:
+    """Return the same ridge model for each task."""
+    return fit_mean_regularised(Server(tasks), **choose_variances(tasks, {"common": START["common"]}))
+
+
+def fit_all_tasks(tasks: Sequence[Dataset]) -> np.ndarray:
+    """Return the mean-regularised models, or for regressions random slopes if these validate better."""
+    variances = choose_variances(tasks, START)
+    fit: Fit = partial(fit_mean_regularised, **variances)
+    if not tasks[0].classes:
+        fit = min(fit, partial(fit_random_slopes, common=variances["common"]), key=partial(cross_validate, tasks))
+    return fit(Server(tasks))
+
+
+CENTRAL_FITS = {"one model": fit_one_model, "server": fit_all_tasks}
+
+
+def measure_test_errors(tasks: Sequence[Dataset], models: np.ndarray) -> np.ndarray:
+    """Return the test RMSE or the error rate of each task."""
+    errors = []
+    for data, model in zip(tasks, models, strict=True):
+        scores = data.test_x @ model[:-1] + model[-1]
+        if data.classes:
+            labels = scores.argmax(axis=1) if data.classes > 2 else scores[:, 0] > 0
+            errors.append(np.mean(labels != data.test_y))
+        else:
+            errors.append(data.unit * np.sqrt(np.mean((scores[:, 0] - data.test_y) ** 2)))
+    return np.array(errors)
