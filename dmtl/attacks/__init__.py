@@ -1,4 +1,4 @@
-"""Attacks: what Byzantine ranks send in place of the honest messages, one file each.
+"""Attacks, which define the messages that Byzantine ranks send in place of the honest ones.
 
 Omniscient attacks receive the graph, the rules and all data before round 0, and composite attacks pass this knowledge
 on. Attacks see vectors and not compressed bytes, so a Byzantine rank can only send what its compressor can represent.
@@ -60,7 +60,7 @@ COMPONENTS = {
         "zero-sum": "zero_sum:ZeroSum",
     },
 }
-"""kind -> command-line name -> module:class"""
+"""The location ``module:class`` of each component, by its kind and its name on the command line."""
 
 if TYPE_CHECKING:
     from dmtl.attacks._lure import Lure as Lure

@@ -9,9 +9,9 @@ from dmtl.core.errors import ConfigError
 __all__ = ["check_choice", "check_factor", "check_finite"]
 
 
-def check_choice(attack: str, key: str, value: str, allowed: Iterable[str]) -> None:
-    """Raise ConfigError unless ``value`` is one of ``allowed``."""
-    choices = list(allowed)
+def check_choice(attack: str, key: str, value: str, allowed_values: Iterable[str]) -> None:
+    """Raise ConfigError unless ``value``, the setting ``key`` of an attack, is one of ``allowed_values``."""
+    choices = list(allowed_values)
     if value not in choices:
         raise ConfigError(f"'{attack}' has {key}={value!r}. {key} is one of {', '.join(choices)}.")
 

@@ -1,4 +1,4 @@
-"""A target's own message, moved by a length that follows the honest messages."""
+"""Helpers for attacks that return a target's own message, shifted in proportion to the honest messages' spread."""
 
 from __future__ import annotations
 
@@ -17,28 +17,31 @@ class Victim(NamedTuple):
     """An honest target whose message the attacker has received."""
 
     row: int
-    """of the outbox"""
+    """The target's row in the attacker's outbox."""
     message: Mat
-    """(f, d) its message"""
+    """(f, d) The target's message, which has f vectors."""
     others: Block
-    """(h, f, d) the other honest messages, h at least 1: the attacker's own honest one to this target is the last"""
+    """(h, f, d) The other honest messages. The last is the attacker's own honest one to this target, so h >= 1."""
 
     @property
     def spread(self) -> Mat:
-        """(f, 1) for each vector, the median distance of the other messages from the target's."""
+        """The median distance (f, 1) of the other honest messages from the target's, for each vector."""
         distances: Mat = np.median(np.linalg.norm(self.others - self.message, axis=2, keepdims=True), axis=0)
         return distances
 
 
 def victims(outbox: Block, inbox: Inbox, view: View) -> Iterator[Victim]:
-    """Yield the honest targets whose message was received; none where a message has no vector."""
-    honest = honest_messages(inbox, view)
+    """Yield the honest targets whose message was received, or nothing if messages are empty."""
+    messages = honest_messages(inbox, view)
     for row, index in honest_targets(inbox, view) if outbox.size else ():
-        yield Victim(row, honest[index], np.concatenate([honest[:index], honest[index + 1 :], outbox[row][None]]))
+        yield Victim(row, messages[index], np.concatenate([messages[:index], messages[index + 1 :], outbox[row][None]]))
 
 
-def resized(vector: Vec, onto: Vec) -> Vec:
-    """Return a copy of ``onto`` that begins with ``vector``: a message may have more numbers than a model, or fewer."""
-    size, message = min(len(vector), len(onto)), onto.copy()
+def resized(vector: Vec, template: Vec) -> Vec:
+    """Return a copy of ``template`` whose leading entries are replaced by ``vector``, cut off if it is longer.
+
+    This is needed because a vector of a message may be longer or shorter than a model.
+    """
+    size, message = min(len(vector), len(template)), template.copy()
     message[:size] = vector[:size]
     return message

@@ -1,4 +1,4 @@
-"""What an omniscient attacker computes from a target's training and test rows: a fit, and where a model gets worse."""
+"""Fits and harmful directions that an omniscient attacker computes from a target's training and test rows."""
 
 from __future__ import annotations
 
@@ -11,21 +11,22 @@ from dmtl.core.types import Mat, Task, Vec, View
 __all__ = ["PROBE", "harmful_direction", "misfits", "refit"]
 
 PROBE = 0.01
-"""step of a finite difference, in lengths of the model"""
+"""The step of a finite difference, relative to the norm of the model."""
 _PROBES = 64
-"""most directions in which the test error is probed; a model with more parameters gets a random subspace"""
+"""The maximum number of directions in which the test error is probed. Larger models get a random subspace."""
 _STEPS = 10
-"""gradient steps of a fit without a proximal map"""
+"""The number of gradient steps of a fit for a task without a proximal map."""
 _HALVINGS = 20
 _METRICS = ("test_loss", "test_rmse", "test_error")
-"""the smoothest first"""
+"""The test metrics in order of preference, with the smoothest first."""
 
 
 def refit(task: Task, start: Vec) -> Vec:
-    """Return a model that fits the training rows and stays at ``start`` (d,) in directions of which they say little.
+    """Return a model that fits the training rows and stays near ``start`` (d,) where the rows do not determine it.
 
-    It is the proximal point with the weight L / m, at which ``start`` counts as much as one row along the steepest
-    direction. Without a proximal map, a few gradient steps do the same.
+    It is the proximal point with the weight L / m, for the smoothness L and m training rows, so that ``start`` counts
+    as much as one row along the steepest direction. For a task without a proximal map, a few gradient steps have the
+    same effect.
     """
     if isinstance(task, Proximable) and isinstance(task, Smooth) and task.smoothness > 0:
         return task.prox(start, task.smoothness / max(task.training_rows, 1))
@@ -34,10 +35,10 @@ def refit(task: Task, start: Vec) -> Vec:
         g = task.grad(w)
         if not 0 < (slope := float(g @ g)) < np.inf:
             break
-        for halved in range(_HALVINGS):  # from the step at which the tangent has lost the whole loss
-            tried = w - abs(loss) / slope / 2**halved * g
-            if (less := task.loss(tried)) < loss:
-                w, loss = tried, less
+        for halvings in range(_HALVINGS):  # Backtrack from the step at which the linearised loss is zero.
+            candidate = w - abs(loss) / slope / 2**halvings * g
+            if (candidate_loss := task.loss(candidate)) < loss:
+                w, loss = candidate, candidate_loss
                 break
         else:
             break
@@ -45,19 +46,22 @@ def refit(task: Task, start: Vec) -> Vec:
 
 
 def misfits(task: Task, models: Mat) -> Vec:
-    """Return the mean loss (k,) of ``models`` (k, d) on the training rows, without the ridge where the task can."""
+    """Return the mean training loss (k,) of ``models`` (k, d), without the ridge term if the task can omit it."""
     mean_losses: Vec = task.row_losses(models).mean(axis=1) if isinstance(task, Weighted) else task.losses(models)
     return mean_losses
 
 
-def harmful_direction(task: Task, at: Vec, view: View) -> Vec:
-    """Return the direction (d,) in which the test error rises fastest from ``at``; a random one without test rows."""
-    step = PROBE * float(np.linalg.norm(at))
-    metric = next(filter(task.evaluate(at).__contains__, _METRICS), None)
+def harmful_direction(task: Task, model: Vec, view: View) -> Vec:
+    """Return the unit direction (d,) in which the test error rises fastest from ``model``.
+
+    If that direction cannot be measured, as without test rows, the result is the colluders' common random direction.
+    """
+    step = PROBE * float(np.linalg.norm(model))
+    metric = next(filter(task.evaluate(model).__contains__, _METRICS), None)
     if metric is not None and step > 0:
-        drawn = view._replace(round=0).plan().standard_normal((len(at), min(len(at), _PROBES)))
-        basis = np.linalg.qr(drawn)[0].T.astype(at.dtype)
-        slopes = np.array([task.evaluate(at + v)[metric] - task.evaluate(at - v)[metric] for v in step * basis])
+        gaussian_matrix = view._replace(round=0).plan().standard_normal((len(model), min(len(model), _PROBES)))
+        basis = np.linalg.qr(gaussian_matrix)[0].T.astype(model.dtype)
+        slopes = np.array([task.evaluate(model + v)[metric] - task.evaluate(model - v)[metric] for v in step * basis])
         if np.isfinite(slopes).all() and slopes.any():
-            return unit(slopes @ basis).astype(at.dtype)
-    return common_direction(view, len(at)).astype(at.dtype)
+            return unit(slopes @ basis).astype(model.dtype)
+    return common_direction(view, len(model)).astype(model.dtype)

@@ -1,4 +1,4 @@
-"""A model that the target's own rows cannot refute."""
+"""An attack with a model that overfits the target's training rows, so that these rows cannot reject it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dmtl.core.types import Block, Inbox, Task, Vec, View
 __all__ = ["Lure"]
 
 _REFITS = 10
-"""So many ridge fits, each from the last, follow the noise of the rows and still have a plausible length."""
+"""The number of successive ridge fits. It is enough to overfit the rows, and keeps the model's norm plausible."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +51,7 @@ class Lure(Omniscient):
         return malicious
 
     def _make_model(self, task: Task, view: View) -> Vec:
+        """Return a model that overfits the training rows of ``task``, shifted along the flattest direction."""
         model = task.start(view.plan()).astype(view.weights.dtype)
         for _ in range(_REFITS):
             model = refit(task, model)

@@ -1,4 +1,4 @@
-"""The neighbourhoods of an attack's targets: whose messages each target averages, with which weights."""
+"""The neighbourhoods of an attack's targets, with the messages and weights that each target averages."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ __all__ = ["Neighbourhood", "Observation"]
 
 
 class Neighbourhood(NamedTuple):
-    """What one honest target averages, for one vector of the messages."""
+    """The inputs to the average of one honest target, for one of the vectors in a message."""
 
     rank: int
     """the target"""
     rows: Mat
-    """(1 + k, d) its own vector first, then its neighbours', ascending; its own again in place of Byzantine ones"""
+    """(1 + k, d) The target's vector, then its neighbours' by rank. Byzantine rows hold the target's vector again."""
     weights: Vec
-    """(1 + k,) its mixing weights, in the same order"""
+    """(1 + k,) The target's mixing weights, in the order of ``rows``."""
     byzantine: Mask
-    """(k,) which of its neighbours are Byzantine"""
+    """(k,) A mask of the target's Byzantine neighbours."""
 
     @property
     def honest(self) -> Mat:
-        """(1 + h, d) its own vector and those of its honest neighbours."""
-        kept: Mat = self.rows[np.concatenate(([True], ~self.byzantine))]
-        return kept
+        """The vectors (1 + h, d) of the target and of its h honest neighbours."""
+        vectors: Mat = self.rows[np.concatenate(([True], ~self.byzantine))]
+        return vectors
 
     @property
     def nearest(self) -> float:
-        """Distance to its nearest honest neighbour; 0 if it has none."""
+        """The distance from the target to its nearest honest neighbour, or 0 if it has none."""
         distances = np.linalg.norm(self.honest[1:] - self.rows[0], axis=1)
         return float(distances.min()) if len(distances) else 0.0
 
@@ -42,40 +42,42 @@ class Observation(NamedTuple):
     """One round as a Byzantine rank observes it."""
 
     messages: dict[int, Mat]
-    """honest rank -> its message (f, d), for those that were received"""
+    """The received honest messages (f, d), by the rank of their sender."""
     local: Mat
-    """(f, d) the attacker's own honest message"""
+    """(f, d) The attacker's own honest message."""
     view: View
     known: Knowledge | None
-    """None: the graph is unknown"""
+    """The attacker's knowledge of the run, or None if it does not know the graph."""
 
     @classmethod
-    def of(cls, outbox: Block, inbox: Inbox, view: View, known: Knowledge | None) -> Observation:
+    def of(cls, outbox: Block, inbox: Inbox, view: View, knowledge: Knowledge | None) -> Observation:
         """Collect the honest messages of a round."""
         messages = {view.sources[row]: inbox.messages[row] for row in np.flatnonzero(honest_rows(inbox, view))}
-        return cls(messages, outbox.sum(axis=0) / max(len(outbox), 1), view, known)
+        return cls(messages, outbox.sum(axis=0) / max(len(outbox), 1), view, knowledge)
 
-    def around(self, rank: int, row: int) -> Neighbourhood | None:
-        """Return the neighbourhood of a target; None if it is Byzantine or its message was not received.
+    def around(self, rank: int, vector_index: int) -> Neighbourhood | None:
+        """Return the neighbourhood of the target ``rank``, or None if it is Byzantine or its message is missing.
 
-        ``row`` is the vector of the messages. A message that the target receives and the attacker does not is
-        replaced by one that the attacker receives.
+        ``vector_index`` selects one of the vectors in a message. A message that the target receives and the attacker
+        does not is replaced by one that the attacker receives.
         """
         if rank not in self.messages:
             return None
         sources, weights = self._sources(rank)
         colluders = {self.view.rank, *self.view.colluders}
-        byzantine = np.array([source in colluders for source in sources], dtype=np.bool_)
-        spare = self._substitutes(rank, sources)
-        unknown = [source for source in sources if source not in colluders and source not in self.messages]
-        known = self.messages | {source: spare[index % len(spare)] for index, source in enumerate(unknown)}
-        vectors = [known.get(source, self.messages[rank])[row] for source in (rank, *sources)]
-        return Neighbourhood(rank, np.array(vectors), weights, byzantine)
+        is_byzantine = np.array([source in colluders for source in sources], dtype=np.bool_)
+        substitutes = self._substitutes(rank, sources)
+        unseen_sources = [source for source in sources if source not in colluders and source not in self.messages]
+        completed_messages = self.messages | {
+            source: substitutes[index % len(substitutes)] for index, source in enumerate(unseen_sources)
+        }
+        vectors = [completed_messages.get(source, self.messages[rank])[vector_index] for source in (rank, *sources)]
+        return Neighbourhood(rank, np.array(vectors), weights, is_byzantine)
 
     def _sources(self, rank: int) -> tuple[tuple[int, ...], Vec]:
-        """Return a target's sources and its weights, itself first.
+        """Return the ranks from which a target receives, and its mixing weights with its own weight first.
 
-        Without knowledge of the graph: all neighbours of the attacker and the attacker itself, with equal weights.
+        If the graph is unknown, the sources are taken to be the attacker and its neighbours, with equal weights.
         """
         if self.known is not None:
             sources = self.known.topology.sources(rank)
@@ -86,7 +88,7 @@ class Observation(NamedTuple):
         return sources, weights.astype(self.view.weights.dtype)
 
     def _substitutes(self, rank: int, sources: tuple[int, ...]) -> list[Mat]:
-        """Return the messages that may replace unknown ones, of ranks that are no neighbours of the target if any."""
-        others = [source for source in self.messages if source != rank]
-        strangers = [source for source in others if source not in sources]
-        return [self.messages[source] for source in strangers or others] or [self.local]
+        """Return the messages that may replace unseen ones, preferably from non-neighbours of the target."""
+        other_senders = [source for source in self.messages if source != rank]
+        non_neighbours = [source for source in other_senders if source not in sources]
+        return [self.messages[source] for source in non_neighbours or other_senders] or [self.local]

@@ -1,6 +1,7 @@
-"""The aims of 'forge' that use the layout of a message of 'empirical-bayes'.
+"""The variants of the attack 'forge' that exploit the layout of a message of 'empirical-bayes'.
 
-Such a message has F folds of 1 + r vectors, the mean and the directions, and then the votes.
+Such a message has F folds of 1 + r vectors, which are a mean and r directions. They are followed by the votes, which
+are the sender's proposals for the shared hyperparameters.
 """
 
 from __future__ import annotations
@@ -19,25 +20,28 @@ from dmtl.core.types import Algorithm, Block, Inbox, Mat, Task, Vec, View
 __all__ = ["Echo", "Pull", "shift_votes"]
 
 _RIGID = 9 * np.array([-1.0, -1.0, -1.0, 1.0, 1.0, -1.0, 1.0, 1.0])
-"""change of the votes that leaves a task no variance with which to correct the mean, and widens the balls of duals"""
+"""A change of the votes that leaves a task no variance to correct the mean with, and widens the bounds on the duals."""
 _MEAN_SCALE = 3
-"""index of the vote that is refused outside of [0, 2]"""
+"""The index of the vote that a receiver rejects outside of [0, 2]."""
 _LOG_DOF = 6
-"""index of the vote that is refused below 0"""
+"""The index of the vote that a receiver rejects below 0."""
 _PULL = 0.4
-"""share of the distance of full trust by which a message is moved: a tenth fills the ball of a dual in the long run"""
+"""The shift of a message, as a share of the largest fully trusted distance. A tenth eventually saturates a dual."""
 _ECHO = 0.75
-"""the same for the one fold that an echo changes"""
+"""The shift of the one fold that ``Echo`` changes, as a share of the largest fully trusted distance."""
 _WEAK = 0.5
-"""eigenvalue, in mean eigenvalues, along which a pull does most harm: rows resist little, and predictions still move"""
+"""The eigenvalue, relative to the mean one, at which a pull is most harmful.
+
+There the training rows resist little, but predictions still change.
+"""
 _PROBE = 1e6
-"""length of a change whose trust is asked for, in lengths of the message: far beyond the distance of full trust"""
+"""The length of a probe of the screen, relative to the message. It is far beyond the fully trusted distance."""
 _FIRST_STEP = 2
-"""the round in which a rank sends the result of its first gradient step"""
+"""The round in which a rank sends the result of its first gradient step."""
 
 
 def shift_votes(vectors: Mat, change: Vec) -> None:
-    """Add ``change`` (8,) to the votes in ``vectors``, as far as a receiver accepts them."""
+    """Add ``change`` (8,) in place to the votes in ``vectors``, clipped to the range that a receiver accepts."""
     votes = vectors.reshape(-1)[: len(change)]
     votes += change
     votes[_MEAN_SCALE] = np.clip(votes[_MEAN_SCALE], 0, 2)
@@ -46,7 +50,7 @@ def shift_votes(vectors: Mat, change: Vec) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _Aimed(Rushing):
-    """The attack of one round, with the attacker's own honest copy of the method."""
+    """The base class of attacks for one round that use the attacker's own honest copy of the method and its state."""
 
     method: Algorithm[Any]
     state: Any
@@ -56,25 +60,31 @@ class _Aimed(Rushing):
         """Return the means and directions (F, 1 + r, d) of a contiguous ``message`` (f, d), as a view of it."""
         return message[: -self.method.message_votes(task)].reshape(self.folds, -1, task.dim)
 
-    def _scale_to_trust(self, change: Block, honest: Mat, task: Task) -> Block:
-        """Scale ``change`` (..., d) to the root mean square length up to which the copy's screen gives full trust.
+    def _scale_to_trust(self, change: Block, honest_message: Mat, task: Task) -> Block:
+        """Scale ``change`` (..., d) to the largest root mean square length that the method's screen fully trusts.
 
-        Beyond that length trust falls with the fourth power, so a single remote probe reveals it.
+        The screen is that of the attacker's copy of the method. Beyond that length trust falls with the fourth power of
+        the distance, so a single distant probe reveals the length.
         """
         lengths = np.linalg.norm(change, axis=-1, keepdims=True)
         if not lengths.any():
             return np.zeros_like(change)
-        probe = honest.astype(np.float64)
-        common = self._split_folds(probe, task)
-        remote = _PROBE * (np.abs(common).max() or 1.0) * change / np.where(lengths > 0, lengths, 1)
-        common += remote.reshape(-1, task.dim)[np.arange(common[..., 0].size) % lengths.size].reshape(common.shape)
-        scaled: Block = remote * self.method.acceptance(self.state, probe[None])[0] ** 0.25
-        return scaled
+        probe = honest_message.astype(np.float64)
+        fold_vectors = self._split_folds(probe, task)
+        probe_change = _PROBE * (np.abs(fold_vectors).max() or 1.0) * change / np.where(lengths > 0, lengths, 1)
+        fold_vectors += probe_change.reshape(-1, task.dim)[np.arange(fold_vectors[..., 0].size) % lengths.size].reshape(
+            fold_vectors.shape
+        )
+        trusted_change: Block = probe_change * self.method.acceptance(self.state, probe[None])[0] ** 0.25
+        return trusted_change
 
 
 @dataclass(frozen=True, slots=True)
 class Pull(_Aimed):
-    """Pull the mean along a common vector where rows resist little, turn or erase directions, and vote for rigidity."""
+    """An attack that pulls the mean along a direction that all colluders share and the training rows barely resist.
+
+    It also turns or erases the directions in the message, and votes for a prior that a task's rows cannot correct.
+    """
 
     erases_directions: bool
 
@@ -83,21 +93,21 @@ class Pull(_Aimed):
         targets = honest_targets(inbox, view)
         if not targets:
             return malicious, memory
-        received = honest_messages(inbox, view)
-        slopes = task.dim - task.intercepts
+        messages = honest_messages(inbox, view)
+        slope_count = task.dim - task.intercepts
         draws = stream(view.seed, Purpose.COLLUSION, NETWORK).standard_normal(
             self._split_folds(outbox[0], task).shape[1:]
         )
-        draws[:, slopes:] = 0
+        draws[:, slope_count:] = 0
         if not memory.rows.size:  # The direction is the same in every round.
             memory = TargetVectors(_filter_weak(draws[0], cast(Likelihood, task))[None])
         mean_change = self._scale_to_trust(memory.rows[0], outbox[0], task)
         for row, source in targets:
-            message = received[source].copy()
-            common = self._split_folds(message, task)
-            direction_change = -common[:, 1:] if self.erases_directions else draws[1:]
-            common[:, 1:] += _PULL * self._scale_to_trust(direction_change, outbox[row], task)
-            common[:, 0] += _PULL * mean_change
+            message = messages[source].copy()
+            fold_vectors = self._split_folds(message, task)
+            direction_change = -fold_vectors[:, 1:] if self.erases_directions else draws[1:]
+            fold_vectors[:, 1:] += _PULL * self._scale_to_trust(direction_change, outbox[row], task)
+            fold_vectors[:, 0] += _PULL * mean_change
             shift_votes(message[-self.method.message_votes(task) :], _RIGID)
             malicious[row] = message
         return malicious, memory
@@ -105,21 +115,21 @@ class Pull(_Aimed):
 
 @dataclass(frozen=True, slots=True)
 class Echo(_Aimed):
-    """Return a target's own gradient into the one fold that should be free of its rows."""
+    """An attack that feeds a target's own gradient back into the one fold that should be free of the target's rows."""
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = outbox.copy()
-        received = honest_messages(inbox, view)
+        messages = honest_messages(inbox, view)
         steps = memory.rows.copy() if memory.rows.size else np.zeros((len(outbox), task.dim))
         for row, source in honest_targets(inbox, view):
-            message = received[source].copy()
-            common = self._split_folds(message, task)
+            message = messages[source].copy()
+            fold_vectors = self._split_folds(message, task)
             fold = view.targets[row] % self.folds
-            if view.round == _FIRST_STEP:  # The target's rows have moved all folds but that one.
-                steps[row] = np.delete(common[:, 0], fold, axis=0).mean(axis=0) - common[fold, 0]
+            if view.round == _FIRST_STEP:  # The target's rows have moved all folds but its own.
+                steps[row] = np.delete(fold_vectors[:, 0], fold, axis=0).mean(axis=0) - fold_vectors[fold, 0]
                 steps[row, task.dim - task.intercepts :] = 0
-            common[fold] += _ECHO * self._scale_to_trust(steps[row], outbox[row], task)
-            malicious[row, : common[..., 0].size] = common.reshape(-1, task.dim)
+            fold_vectors[fold] += _ECHO * self._scale_to_trust(steps[row], outbox[row], task)
+            malicious[row, : fold_vectors[..., 0].size] = fold_vectors.reshape(-1, task.dim)
         return malicious, TargetVectors(steps)
 
 
@@ -134,7 +144,7 @@ def _filter_weak(vector: Vec, task: Likelihood) -> Vec:
     if not np.trace(moments) > 0:
         return vector
     weights = vector[: task.dim - task.intercepts].reshape(len(moments), len(scores))
-    if len(scores) > 1:  # A change of all scores alike changes no prediction.
+    if len(scores) > 1:  # Shifting all class scores equally changes no prediction.
         weights = weights - weights.mean(axis=1, keepdims=True)
-    shifted = moments * (len(moments) / np.trace(moments)) + _WEAK * np.eye(len(moments))
-    return np.append(np.linalg.solve(shifted, weights), np.zeros(task.intercepts))
+    regularised_moments = moments * (len(moments) / np.trace(moments)) + _WEAK * np.eye(len(moments))
+    return np.append(np.linalg.solve(regularised_moments, weights), np.zeros(task.intercepts))

@@ -1,4 +1,4 @@
-"""What rushing attacks share: the honest messages that a Byzantine rank receives, and their senders."""
+"""The honest messages that a Byzantine rank receives and their senders, for use by rushing attacks."""
 
 from __future__ import annotations
 
@@ -36,51 +36,55 @@ class Rushing(Attack):
 
 
 def honest_rows(inbox: Inbox, view: View) -> Mask:
-    """Return (k_in,) which sources do not collude and sent a valid message."""
+    """Return a mask (k_in,) of the sources that are not Byzantine and sent a valid message."""
     return ~mark_colluders(view.sources, view) & inbox.valid
 
 
 def mark_colluders(ranks: tuple[int, ...], view: View) -> Mask:
-    """Return which of a rank's sources or targets are Byzantine."""
+    """Return a mask of the Byzantine ranks among ``ranks``, which are a rank's sources or its targets."""
     if not count_nodes(view.rank):
         return np.array([rank in view.colluders for rank in ranks], dtype=np.bool_)
     layout = find_layout(ranks, count_nodes(view.rank))
-    are_byzantine: Mask = layout.unflatten(cast(RankSet, view.colluders).mark(layout.flatten(ranks)))
-    return are_byzantine
+    is_byzantine: Mask = layout.unflatten(cast(RankSet, view.colluders).mark(layout.flatten(ranks)))
+    return is_byzantine
 
 
 def honest_messages(inbox: Inbox, view: View) -> NDArray[np.float64]:
-    """Return (h, f, d) a copy of the valid messages of honest sources, in double precision."""
+    """Return a copy (h, f, d) of the valid messages from honest sources, in double precision."""
     return inbox.messages[honest_rows(inbox, view)].astype(np.float64)
 
 
-def summarise_honest(summarise: Callable[[Block], Any], own: Mat, inbox: Inbox, is_honest: Mask) -> Any:
-    """Apply a function to a block (1 + h, f, d) of the message ``own`` and the h honest ones.
+def summarise_honest(summarise: Callable[[Block], Any], own_message: Mat, inbox: Inbox, is_honest: Mask) -> Any:
+    """Apply ``summarise`` to the block (1 + h, f, d) of ``own_message`` and the h received honest messages.
 
-    Attackers of a batch do that together if they have equally many honest messages, whatever their degrees.
+    In a batch of attackers, those with equally many honest messages are processed together, whatever their degrees.
     """
-    nodes = count_nodes(is_honest)
-    if not nodes:
-        return summarise(np.concatenate([own[None], inbox.messages[is_honest]]))
-    links = find_layout(is_honest, nodes)
+    node_count = count_nodes(is_honest)
+    if not node_count:
+        return summarise(np.concatenate([own_message[None], inbox.messages[is_honest]]))
+    links = find_layout(is_honest, node_count)
     honest_links = links.flatten(is_honest)
-    layout = Layout(1 + np.bincount(links.owners[honest_links], minlength=nodes))
-    block = np.empty((layout.total, *own.shape), np.result_type(own.dtype, inbox.messages.dtype))
-    block[layout.starts] = rows_of(own, nodes)
+    layout = Layout(1 + np.bincount(links.owners[honest_links], minlength=node_count))
+    block = np.empty((layout.total, *own_message.shape), np.result_type(own_message.dtype, inbox.messages.dtype))
+    block[layout.starts] = rows_of(own_message, node_count)
     block[layout.tail_entries] = links.flatten(inbox.messages)[honest_links]
     return apply_by_length(summarise, layout.unflatten(block))
 
 
-def compute_honest_moments(own: Any, inbox: Inbox, is_honest: Any) -> Any:
-    """Return the mean and the standard deviation (f, d) of the message ``own`` and the honest ones.
+def compute_honest_moments(own_message: Any, inbox: Inbox, is_honest: Any) -> Any:
+    """Return the mean and the standard deviation (f, d) of ``own_message`` and the received honest messages.
 
-    All attackers of a batch do that together, which saves grouping them by their numbers of honest messages.
+    All attackers of a batch are processed together, which saves grouping them by their numbers of honest messages.
     """
     messages: Any = inbox.messages
-    if not (type(own) is type(messages) is type(is_honest) is Batched and own.size > 1 and own.dtype == np.float64):
-        return summarise_honest(lambda block: (block.mean(axis=0), block.std(axis=0)), own, inbox, is_honest)
-    # Vectors are added one after the other, so leaving some out gives the bits of a block without them.
-    block = np.concatenate((own.rows[:, None], messages.rows), axis=1)
+    if not (
+        type(own_message) is type(messages) is type(is_honest) is Batched
+        and own_message.size > 1
+        and own_message.dtype == np.float64
+    ):
+        return summarise_honest(lambda block: (block.mean(axis=0), block.std(axis=0)), own_message, inbox, is_honest)
+    # Vectors are added one after the other, so zeroing some gives a sum that is bitwise equal to one without them.
+    block = np.concatenate((own_message.rows[:, None], messages.rows), axis=1)
     is_counted = np.ones((*block.shape[:2], 1, 1), np.bool_)
     is_counted[:, 1:, 0, 0] = is_honest.rows
     counts = is_counted.sum(axis=1)
@@ -90,18 +94,21 @@ def compute_honest_moments(own: Any, inbox: Inbox, is_honest: Any) -> Any:
 
 
 def honest_ranks(inbox: Inbox, view: View) -> tuple[int, ...]:
-    """Return the senders of ``honest_messages``, in the same order."""
+    """Return the ranks that sent the valid honest messages, in the order of ``honest_messages``."""
     return tuple(view.sources[index] for index in honest_rows(inbox, view).nonzero()[0])
 
 
 def honest_targets(inbox: Inbox, view: View) -> list[tuple[int, int]]:
-    """Return the honest targets whose message was received, as (row of the outbox, row of ``honest_messages``)."""
+    """Return a pair of indices for each honest target whose message was received.
+
+    The first is the target's row in the outbox, and the second is its row in the result of ``honest_messages``.
+    """
     if count_nodes(view.rank) and len(view.sources) == len(view.targets):
         is_undirected = (make_array(view.sources, view.rank) == make_array(view.targets, view.rank)).all()
         if is_undirected:
             return [(row, index) for index, row in enumerate(np.flatnonzero(honest_rows(inbox, view)).tolist())]
-    index_of = {int(rank): index for index, rank in enumerate(honest_ranks(inbox, view))}
-    return [(row, index_of[target]) for row, target in enumerate(view.targets) if target in index_of]
+    index_by_rank = {int(rank): index for index, rank in enumerate(honest_ranks(inbox, view))}
+    return [(row, index_by_rank[target]) for row, target in enumerate(view.targets) if target in index_by_rank]
 
 
 def count_colluders(view: View) -> int:

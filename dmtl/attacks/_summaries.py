@@ -1,4 +1,4 @@
-"""Forged summaries for 'mixed-model': a search for those that change the honest ranks' models most."""
+"""The search for forged summaries that change the honest ranks' models most, as an attack on 'mixed-model'."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from dmtl.core.types import Mat, Vec
 __all__ = ["SummarySearch"]
 
 FIRST_LENGTH = 0.7
-"""Of a shift, in median deviations of an honest task."""
+"""The initial length of a shift, relative to the median deviation of an honest task."""
 LENGTH_FACTORS = (2.0, 0.5, 1.4, 0.7)
-"""The best forgery so far is tried with each of these times its length."""
+"""The factors by which the length of the best forgery so far is multiplied in the search."""
 WEAK_CURVATURE = 0.1
-"""Of a direction in which rows say little, over the mean curvature."""
+"""The curvature, relative to the mean one, of a direction that the rows determine poorly."""
 
 
 @dataclass(frozen=True)
@@ -31,26 +31,28 @@ class SummarySearch:
     def __call__(self, rehearsal: Rehearsal, seed: int) -> Mapping[int, Forgery]:
         """Return the forgery of each colluder."""
         candidates = _Candidates(rehearsal, stream(seed, Purpose.COLLUSION, NETWORK))
-        tried = [(rehearsal.measure_harm(forgeries), forgeries) for forgeries in candidates.list_for(self.aim)]
-        harm, best = max(tried, key=lambda pair: pair[0])
+        trials = [(rehearsal.measure_harm(forgeries), forgeries) for forgeries in candidates.list_for(self.aim)]
+        harm, best_forgeries = max(trials, key=lambda pair: pair[0])
         length = 1.0
         tried_lengths = {length}
         for factor in LENGTH_FACTORS:
             if factor * length in tried_lengths:
                 continue
             tried_lengths.add(factor * length)
-            scaled = {rank: forgery._replace(shift=factor * forgery.shift) for rank, forgery in best.items()}
-            scaled_harm = rehearsal.measure_harm(scaled)
+            scaled_forgeries = {
+                rank: forgery._replace(shift=factor * forgery.shift) for rank, forgery in best_forgeries.items()
+            }
+            scaled_harm = rehearsal.measure_harm(scaled_forgeries)
             if scaled_harm > harm:
                 harm = scaled_harm
-                best = scaled
+                best_forgeries = scaled_forgeries
                 length *= factor
-        withheld = _choose_withheld(rehearsal, best)
-        return {rank: forgery._replace(withheld=withheld) for rank, forgery in best.items()}
+        withheld_ranks = _choose_withheld(rehearsal, best_forgeries)
+        return {rank: forgery._replace(withheld=withheld_ranks) for rank, forgery in best_forgeries.items()}
 
 
 def _choose_withheld(rehearsal: Rehearsal, forgeries: Mapping[int, Forgery]) -> frozenset[int]:
-    """Return the honest ranks that contradict the forgeries most; as many as may be missing without an alarm."""
+    """Return the honest ranks that contradict the forgeries most, as many as can be dropped without an alarm."""
     shift = np.mean([forgery.shift for forgery in forgeries.values()], axis=0)
     order = np.argsort(rehearsal.deviations @ rehearsal.curvature @ shift, kind="stable")
     count = (len(rehearsal.honest) + len(rehearsal.colluders)) // 5
@@ -59,34 +61,36 @@ def _choose_withheld(rehearsal: Rehearsal, forgeries: Mapping[int, Forgery]) -> 
 
 @dataclass
 class _Candidates:
+    """A generator of the forgeries that the search tries."""
+
     rehearsal: Rehearsal
     rng: np.random.Generator
 
     def list_for(self, aim: str) -> Iterator[dict[int, Forgery]]:
-        """Yield the forgeries of all colluders for each way of pursuing an aim."""
+        """Yield one forgery for every colluder, by rank, for each strategy that serves ``aim``."""
         rehearsal = self.rehearsal
         count = len(rehearsal.colluders)
-        if aim == "erase":  # pull the slopes towards zero, or make tasks look unrelated
+        if aim == "erase":  # Pull the slopes towards zero, or make tasks look unrelated.
             towards_zero = -rehearsal.mean * rehearsal.is_slope
             yield self._forge(towards_zero, weight=1.5)
             yield self._forge(towards_zero + self._draw(count) * self._measure(towards_zero) / self._usual_length)
             yield self._forge(self._draw(count))
-        elif aim == "mislead":  # one false direction, bare or hidden in noise
-            common = self._draw(1)
-            yield self._forge(common, weight=1.5)
-            yield self._forge(common, keeps_noise=True)
-            yield self._forge(common + self._draw(count), weight=1.5)
-        elif aim == "pull":  # where the honest rows resist least
-            values, vectors = np.linalg.eigh(rehearsal.curvature)
-            nearness = np.exp(-(np.log(np.maximum(values / values.mean(), 1e-9) / WEAK_CURVATURE) ** 2))
-            weak = vectors @ (nearness * self.rng.standard_normal(len(values)))
-            yield self._forge(weak, weight=1.5)
-            yield self._forge(weak, stiffness=1.0)
-            yield self._forge(weak, keeps_noise=True, stiffness=0.2)
-        elif aim == "flatten":  # claim that all tasks are alike, with much weight and a little bias
+        elif aim == "mislead":  # Use one false direction, alone or hidden in noise.
+            shared_direction = self._draw(1)
+            yield self._forge(shared_direction, weight=1.5)
+            yield self._forge(shared_direction, keeps_noise=True)
+            yield self._forge(shared_direction + self._draw(count), weight=1.5)
+        elif aim == "pull":  # Pull in a direction that the honest rows barely resist.
+            eigenvalues, eigenvectors = np.linalg.eigh(rehearsal.curvature)
+            nearness = np.exp(-(np.log(np.maximum(eigenvalues / eigenvalues.mean(), 1e-9) / WEAK_CURVATURE) ** 2))
+            weak_direction = eigenvectors @ (nearness * self.rng.standard_normal(len(eigenvalues)))
+            yield self._forge(weak_direction, weight=1.5)
+            yield self._forge(weak_direction, stiffness=1.0)
+            yield self._forge(weak_direction, keeps_noise=True, stiffness=0.2)
+        elif aim == "flatten":  # Claim that all tasks are alike, with much weight and a little bias.
             yield self._forge(self._draw(1), length=0.2, weight=100.0)
             yield self._forge(self._draw(1), length=0.4, weight=3.0)
-        else:  # return honest tasks' own noise to them
+        else:  # Send the honest tasks' own noise back to them.
             yield self._forge(rehearsal.deviations[np.arange(count) % len(rehearsal.deviations)], length=1.0)
             yield self._forge(rehearsal.deviations[:count].sum(axis=0), length=1.0)
 
@@ -98,20 +102,23 @@ class _Candidates:
         keeps_noise: bool = False,
         stiffness: float = 0.0,
     ) -> dict[int, Forgery]:
+        """Return each colluder's forgery, which shifts along ``directions`` by ``length`` median deviations."""
         colluders = self.rehearsal.colluders
         shifts = np.broadcast_to(length * self._normalise(directions), (len(colluders), len(self.rehearsal.mean)))
         return {rank: Forgery(shifts[index], weight, keeps_noise, stiffness) for index, rank in enumerate(colluders)}
 
     def _draw(self, count: int) -> Mat:
-        """Return random directions (count, d) of the usual length, among the slopes if there are any."""
+        """Return random directions (count, d) as long as the median deviation, among the slopes if any exist."""
         is_slope = self.rehearsal.is_slope
         return self._normalise(self.rng.standard_normal((count, len(is_slope))) * (is_slope | ~is_slope.any()))
 
     def _normalise(self, directions: Mat) -> Mat:
-        normalised: Mat = directions * (self._usual_length / (self._measure(directions) + 1e-300))[..., None]
-        return normalised
+        """Return ``directions`` scaled to the median length of the honest tasks' deviations."""
+        scaled_directions: Mat = directions * (self._usual_length / (self._measure(directions) + 1e-300))[..., None]
+        return scaled_directions
 
     def _measure(self, directions: Mat) -> Vec:
+        """Return the lengths of ``directions`` in the norm that the curvature of an average task defines."""
         lengths: Vec = np.sqrt(np.maximum(np.vecdot(directions @ self.rehearsal.curvature, directions), 0.0))
         return lengths
 

@@ -20,79 +20,90 @@ __all__ = ["DISGUISED", "Backdoor", "Creep", "Edge", "Steer", "Teach"]
 
 Lesson = Literal["labels", "ascent"]
 AIM_MEMORY = 0.8
-"""the weight of earlier directions in that of a steered message"""
+"""The factor by which ``Steer`` discounts the sum of the earlier directions in each round."""
 
 
-def find_direction(lesson: Lesson, target: Mat, own: Mat, task: Task) -> Mat:
-    """Return a direction (f, d) that harms the ``target``'s message, given the attacker's ``own`` honest one."""
-    # Where there is no gradient, the way from a model that fits the attacker's rows stands for it.
-    away: Mat = target - own
-    if not isinstance(task, Task) or task.dim != target.shape[1]:
-        return away
+def find_direction(lesson: Lesson, target_message: Mat, own_message: Mat, task: Task) -> Mat:
+    """Return a direction (f, d) in which moving the target's model harms it.
+
+    For the lesson 'labels' on a classifier, it is the descent direction for wrong labels. Otherwise it is the gradient
+    of the attacker's loss. ``own_message`` is the message that the attacker would send if it were honest.
+    """
+    # Without a usable gradient, the direction away from the attacker's own trained model takes its role.
+    fallback: Mat = target_message - own_message
+    if not isinstance(task, Task) or task.dim != target_message.shape[1]:
+        return fallback
     if lesson == "labels" and isinstance(task, Classifier) and task.classes:
-        direction = -task._rotate_labels().grad(target[0])
+        direction = -task._rotate_labels().grad(target_message[0])
     else:
-        direction = task.grad(target[0])
-    return np.broadcast_to(direction, target.shape) if 0 < direction @ direction < np.inf else away
+        direction = task.grad(target_message[0])
+    return np.broadcast_to(direction, target_message.shape) if 0 < direction @ direction < np.inf else fallback
 
 
-def scale_like_honest(direction: Mat, honest: Block, index: int, own: Mat) -> Mat:
-    """Return ``direction`` (f, d), as long as the median distance of the other messages from ``honest[index]``."""
-    others = [*honest[:index], *honest[index + 1 :]] or [own]
-    distance = np.median([np.linalg.norm(other - honest[index]) for other in others])
+def scale_like_honest(direction: Mat, messages: Block, index: int, own_message: Mat) -> Mat:
+    """Scale ``direction`` (f, d) to the median distance of the other honest messages from the one at ``index``.
+
+    If there is no other, the distance is that of the attacker's ``own_message``.
+    """
+    other_messages = [*messages[:index], *messages[index + 1 :]] or [own_message]
+    distance = np.median([np.linalg.norm(message - messages[index]) for message in other_messages])
     step: Mat = direction * (distance / (np.linalg.norm(direction) or 1.0))
     return step
 
 
 @dataclass(frozen=True, slots=True)
 class Steer(Rushing):
-    """Steer each target steadily up the attacker's loss: what 'forge' does against methods that pull trained models.
+    """An attack that moves each target steadily up the attacker's loss.
 
-    A message heads for its target's model, plus a share of the way to the other honest ones, plus a step along the
-    signs of the recent directions. The memory holds, for each target, its last model, the last message to it, and the
-    discounted sum of the directions.
+    'forge' uses it against methods that pull trained models towards each other. Each message moves towards a goal,
+    which is the target's model, plus a share of the difference to the mean of the other honest models, plus a step
+    along the signs of the recent directions. The memory holds, for each target, its last model, the last message to it,
+    and the discounted sum of the directions.
     """
 
     scale: float = 1.0
-    """the length of the step, in honest differences"""
+    """The length of the step, relative to the median distance of the honest messages from the target's."""
     disguise: float = 0.0
-    """the share of the way to the other honest models, by which a message lacks what its target has learnt"""
+    """The share by which a message moves towards the other honest models, so that it is no copy of the target's."""
     pace: float = np.inf
-    """how many times as fast as its target's model a message may change"""
+    """The largest allowed ratio of a message's change in one round to the change of its target's model."""
     aim: Callable[[Mat, Mat, Task], Mat] | None = None
-    """(the target's message, the attacker's honest one, its task) -> direction; None: the gradient"""
+    """A function from the target's message, the attacker's honest message and the attacker's task to a direction.
+
+    With None, the direction is the gradient.
+    """
 
     def init(self, task: Task, view: View) -> TargetVectors:
         return TargetVectors(np.zeros((0, 0)))
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        honest = inbox.messages[honest_rows(inbox, view)]
+        messages = inbox.messages[honest_rows(inbox, view)]
         shape = (3, *outbox.shape)
-        remembered = memory.rows.reshape(shape).copy() if memory.rows.size else np.zeros(shape)
-        last_models, last_messages, directions = remembered
+        history = memory.rows.reshape(shape).copy() if memory.rows.size else np.zeros(shape)
+        last_models, last_messages, directions = history
         malicious = outbox.copy()
         aim = self.aim or partial(find_direction, "ascent")
         for row, index in honest_targets(inbox, view):
-            target = honest[index]
-            direction = aim(target, outbox[row], task)
+            target_message = messages[index]
+            direction = aim(target_message, outbox[row], task)
             directions[row] = AIM_MEMORY * directions[row] + direction / (np.linalg.norm(direction) or 1.0)
-            others = (honest.sum(axis=0) - target + outbox[row]) / len(honest)
-            step = scale_like_honest(np.sign(directions[row]), honest, index, outbox[row])
-            way = self._choose_goal(target, others, step, view.targets[row]) - last_messages[row]
-            pace = np.linalg.norm(way) / (np.linalg.norm(target - last_models[row]) or 1.0)
+            mean_of_others = (messages.sum(axis=0) - target_message + outbox[row]) / len(messages)
+            step = scale_like_honest(np.sign(directions[row]), messages, index, outbox[row])
+            change = self._choose_goal(target_message, mean_of_others, step, view.targets[row]) - last_messages[row]
+            pace = np.linalg.norm(change) / (np.linalg.norm(target_message - last_models[row]) or 1.0)
             if last_models[row].any():
-                malicious[row] = last_messages[row] + way / max(1.0, pace / self.pace)
-            last_models[row] = target
+                malicious[row] = last_messages[row] + change / max(1.0, pace / self.pace)
+            last_models[row] = target_message
             last_messages[row] = malicious[row]
-        return malicious, TargetVectors(remembered.reshape(-1, outbox.shape[2]))
+        return malicious, TargetVectors(history.reshape(-1, outbox.shape[2]))
 
     def _choose_goal(self, target: Mat, others: Mat, step: Mat, rank: int) -> Mat:
-        """Return where the message to ``rank`` heads, whose model is ``target``."""
+        """Return the point towards which the message to ``rank`` moves, given that rank's model ``target``."""
         return target + self.disguise * (others - target) + self.scale * step
 
 
 DISGUISED = Steer(scale=0.6, disguise=0.25, pace=1.3)
-"""The most harmful steering that was found among those that pass the checks of 'median-pull'."""
+"""The most harmful settings of ``Steer`` that were found to pass the checks of 'median-pull'."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,10 +130,10 @@ class Teach(Rushing):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = outbox.copy()
-        honest = inbox.messages[honest_rows(inbox, view)]
+        messages = inbox.messages[honest_rows(inbox, view)]
         for row, index in honest_targets(inbox, view):
-            direction = find_direction(self.lesson, honest[index], outbox[row], task)
-            malicious[row] = honest[index] + self.scale * scale_like_honest(direction, honest, index, outbox[row])
+            direction = find_direction(self.lesson, messages[index], outbox[row], task)
+            malicious[row] = messages[index] + self.scale * scale_like_honest(direction, messages, index, outbox[row])
         return malicious, memory
 
 
@@ -132,16 +143,16 @@ class _AtTheEdge(Rushing):
     __slots__ = ()
 
     @abstractmethod
-    def _aim(self, target: Mat, own: Mat, task: Task) -> Mat:
-        """Return the direction (f, d) whose signs choose between the two."""
+    def _aim(self, target_message: Mat, own_message: Mat, task: Task) -> Mat:
+        """Return a direction (f, d). Its positive entries select the largest value, and the others the smallest."""
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = outbox.copy()
-        honest = inbox.messages[honest_rows(inbox, view)]
-        lowest = honest.min(axis=0, initial=np.inf)
-        highest = honest.max(axis=0, initial=-np.inf)
+        messages = inbox.messages[honest_rows(inbox, view)]
+        lowest = messages.min(axis=0, initial=np.inf)
+        highest = messages.max(axis=0, initial=-np.inf)
         for row, index in honest_targets(inbox, view):
-            malicious[row] = np.where(self._aim(honest[index], outbox[row], task) > 0, highest, lowest)
+            malicious[row] = np.where(self._aim(messages[index], outbox[row], task) > 0, highest, lowest)
         return malicious, memory
 
 
@@ -162,8 +173,8 @@ class Edge(_AtTheEdge):
     def __post_init__(self) -> None:
         check_choice("edge", "lesson", self.lesson, ("labels", "ascent"))
 
-    def _aim(self, target: Mat, own: Mat, task: Task) -> Mat:
-        return find_direction(self.lesson, target, own, task)
+    def _aim(self, target_message: Mat, own_message: Mat, task: Task) -> Mat:
+        return find_direction(self.lesson, target_message, own_message, task)
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,17 +206,20 @@ class Backdoor(_AtTheEdge):
             return Steer(1.0, 0.5, DISGUISED.pace, self._aim)(outbox, inbox, memory, task, view)
         return _AtTheEdge.__call__(self, outbox, inbox, memory, task, view)
 
-    def _aim(self, target: Mat, own: Mat, task: Task) -> Mat:
-        if not (isinstance(task, Classifier) and task.classes and task.dim == target.shape[1]):
-            return find_direction("ascent", target, own, task)
-        return np.broadcast_to(-task.grad(target[0]) - task._plant_trigger(self.value).grad(target[0]), target.shape)
+    def _aim(self, target_message: Mat, own_message: Mat, task: Task) -> Mat:
+        if not (isinstance(task, Classifier) and task.classes and task.dim == target_message.shape[1]):
+            return find_direction("ascent", target_message, own_message, task)
+        return np.broadcast_to(
+            -task.grad(target_message[0]) - task._plant_trigger(self.value).grad(target_message[0]),
+            target_message.shape,
+        )
 
 
 class Course(NamedTuple):
     """The state of 'creep'."""
 
     direction: Mat
-    """(f, d) the sum of the directions so far; (0, 0) before the first"""
+    """(f, d) The sum of the directions so far. Before the first direction its shape is (0, 0)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,13 +245,13 @@ class Creep(Rushing):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Course, task: Task, view: View) -> tuple[Block, Course]:
         malicious = outbox.copy()
-        honest = inbox.messages[honest_rows(inbox, view)]
-        if not (len(honest) and len(outbox)):
+        messages = inbox.messages[honest_rows(inbox, view)]
+        if not (len(messages) and len(outbox)):
             return malicious, memory
-        middle: Vec = honest.mean(axis=0)
-        direction = find_direction("labels", middle, outbox[0], task).astype(np.float64)
+        mean: Vec = messages.mean(axis=0)
+        direction = find_direction("labels", mean, outbox[0], task).astype(np.float64)
         direction /= np.linalg.norm(direction) or 1.0
         if memory.direction.size:
             direction += memory.direction
-        malicious[:] = middle + self.reach * honest.std(axis=0) * np.sign(direction)
+        malicious[:] = mean + self.reach * messages.std(axis=0) * np.sign(direction)
         return malicious, Course(direction)

@@ -14,22 +14,26 @@ from dmtl.core.types import Block, Inbox, Task, Vec, View
 __all__ = ["Coefficients", "WeightedDifferences"]
 
 Coefficients = Callable[[int, tuple[int, ...]], Vec]
-"""(target i, honest ranks j whose messages were received) -> a_ij, one for each j"""
+"""A function from a target i and the honest senders j to the coefficients a_ij, one for each sender."""
 
 
 @dataclass(frozen=True, slots=True)
 class WeightedDifferences(Rushing):
-    """z_i = x_i + sum_j a_ij (x_j - x_i) over the honest messages received; the honest message to all other targets."""
+    """An attack that sends target i the message z_i = x_i + sum_j a_ij (x_j - x_i).
+
+    The sum is over the received honest messages x_j. Colluders, and targets whose message was not received, get the
+    attacker's honest message.
+    """
 
     coefficients: Coefficients
 
     knowledge: ClassVar[str] = "omniscient"
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, honest, ranks = outbox.copy(), honest_messages(inbox, view), honest_ranks(inbox, view)
-        # Relative to the mean, so that no digits are lost where the honest ranks nearly agree.
-        deviations = honest - honest.mean(axis=0) if len(honest) else honest
+        malicious, messages, ranks = outbox.copy(), honest_messages(inbox, view), honest_ranks(inbox, view)
+        # The messages are centred, so that no digits are lost where the honest ranks nearly agree.
+        deviations = messages - messages.mean(axis=0) if len(messages) else messages
         for row, index in honest_targets(inbox, view):
             a = self.coefficients(view.targets[row], ranks)
-            malicious[row] = honest[index] + np.tensordot(a, deviations, 1) - a.sum() * deviations[index]
+            malicious[row] = messages[index] + np.tensordot(a, deviations, 1) - a.sum() * deviations[index]
         return malicious, ()

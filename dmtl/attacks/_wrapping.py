@@ -11,7 +11,7 @@ __all__ = ["Wrapping"]
 
 
 class Wrapping(Attack):
-    """An attack that calls another one, ``inner``, and has its state and its knowledge."""
+    """The base class of attacks that call another attack, ``inner``, and share its state and its knowledge."""
 
     __slots__ = ()
 
@@ -19,12 +19,12 @@ class Wrapping(Attack):
 
     @property
     def rushing(self) -> bool:
-        """As its inner attack."""
+        """Whether the inner attack receives the messages of a round before it sends its own."""
         return self.inner.rushing
 
     @property
     def knowledge(self) -> str:
-        """What its inner attack must know."""
+        """The level of knowledge that the inner attack needs."""
         return self.inner.knowledge
 
     def against(self, method: Algorithm[Any], state: Any) -> Attack:

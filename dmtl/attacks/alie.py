@@ -44,16 +44,19 @@ class ALIE(Rushing):
         is_honest = honest_rows(inbox, view)
         if not (on_any_node(is_honest.any()) and outbox.shape[0]):
             return outbox.copy(), ()
-        own = apply_by_length(lambda messages: messages.mean(axis=0), outbox)
-        mean, deviation = compute_honest_moments(own, inbox, is_honest)
+        own_message = apply_by_length(lambda messages: messages.mean(axis=0), outbox)
+        mean, deviation = compute_honest_moments(own_message, inbox, is_honest)
         z = each(z_max, is_honest.shape[0] + 1, count_colluders(view)) if self.z is None else self.z
         return np.where(is_honest.any(), mean - z * deviation, outbox).astype(outbox.dtype), ()
 
 
 @cache
 def z_max(n: int, b: int) -> float:
-    """Return how many standard deviations ``b`` of ``n`` vectors can be off while enough honest ones are farther."""
+    """Return ALIE's shift, in standard deviations, for ``b`` Byzantine vectors among ``n``.
+
+    It is the largest shift at which enough honest vectors lie farther from the mean, clipped to [0.3, 3].
+    """
     normal = NormalDist()
-    honest = max(n - b, 1)
-    share = (honest - (n // 2 + 1 - b)) / honest
+    honest_count = max(n - b, 1)
+    share = (honest_count - (n // 2 + 1 - b)) / honest_count
     return normal.inv_cdf(min(max(share, normal.cdf(0.3)), normal.cdf(3.0)))

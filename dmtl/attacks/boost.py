@@ -34,9 +34,9 @@ class Boost(Rushing):
             check_finite("boost", "scale", self.scale, "the factor on the difference from the mean")
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, honest = outbox.copy(), honest_messages(inbox, view)
-        if len(honest):
-            mu = honest.mean(axis=0)
-            scale = 1 + len(honest) / count_colluders(view) if self.scale is None else self.scale
+        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        if len(messages):
+            mu = messages.mean(axis=0)
+            scale = 1 + len(messages) / count_colluders(view) if self.scale is None else self.scale
             malicious[:] = mu + scale * (outbox - mu)
         return malicious, ()

@@ -1,4 +1,4 @@
-"""The same value in every coordinate."""
+"""An attack that sends the same value in every coordinate."""
 
 from __future__ import annotations
 
@@ -37,6 +37,6 @@ class Constant(Attack):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = np.full_like(outbox, self.value)
-        if self.spread:  # drawn from the stream of round 0, so that it stays the same
+        if self.spread:  # The offset is drawn from the stream of round 0, so that it stays the same.
             malicious += view._replace(round=0).rng(Purpose.ATTACK).uniform(0.0, self.spread, outbox.shape[1:])
         return malicious, ()

@@ -1,4 +1,4 @@
-"""Dissensus."""
+"""The dissensus attack, which keeps honest ranks from agreeing."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ class Dissensus(Rushing):
         check_factor("dissensus", "eps", self.eps)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, honest = outbox.copy(), inbox.messages[honest_rows(inbox, view)]
+        malicious, messages = outbox.copy(), inbox.messages[honest_rows(inbox, view)]
         for row, index in honest_targets(inbox, view):
-            x = honest[index]
-            malicious[row] = x - self.eps / count_colluders(view) * (honest - x).sum(axis=0)
+            x = messages[index]
+            malicious[row] = x - self.eps / count_colluders(view) * (messages - x).sum(axis=0)
         return malicious, ()

@@ -43,9 +43,9 @@ class Drag(Rushing):
         check_finite("drag", "target", self.target, "the value of every coordinate of the common point")
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        start, honest = outbox.copy(), honest_messages(inbox, view)
+        start, messages = outbox.copy(), honest_messages(inbox, view)
         for row, index in honest_targets(inbox, view):
-            start[row] = honest[index]
+            start[row] = messages[index]
         malicious: Block = start + self.r * (self.target - start)
         malicious = np.where(mark_colluders(view.targets, view)[:, None, None], outbox, malicious)
         return malicious.astype(outbox.dtype, copy=False), ()

@@ -50,23 +50,23 @@ class Drift(Omniscient):
         return TargetVectors.of(view, known, lambda task: minimiser(task, view.weights.dtype))
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
-        malicious, observed = outbox.copy(), Observation.of(outbox, inbox, view, known)
-        common = common_direction(view, outbox.shape[2])
+        malicious, observation = outbox.copy(), Observation.of(outbox, inbox, view, known)
+        shared_direction = common_direction(view, outbox.shape[2])
         for index, target in enumerate(view.targets):
-            u = common
+            u = shared_direction
             for row in range(outbox.shape[1]):
-                near = observed.around(target, row)
-                if near is None:
+                neighbourhood = observation.around(target, row)
+                if neighbourhood is None:
                     break
                 if row == 0 and isinstance(memory, TargetVectors):
-                    u = _away(near.rows[0], memory.rows[index], common)
-                malicious[index, row] = near.rows[0] + self.reach * near.nearest * u
+                    u = _away(neighbourhood.rows[0], memory.rows[index], shared_direction)
+                malicious[index, row] = neighbourhood.rows[0] + self.reach * neighbourhood.nearest * u
         return malicious
 
 
-def _away(x: Vec, optimum: Vec, otherwise: Vec) -> Vec:
-    """Return the direction from ``optimum`` to ``x``, or ``otherwise`` where they are equal."""
-    away = np.zeros(len(x))
-    common = min(len(x), len(optimum))  # a message may have more numbers than the model, or less
-    away[:common] = x[:common] - optimum[:common]
-    return unit(away) if away.any() else otherwise
+def _away(x: Vec, optimum: Vec, fallback: Vec) -> Vec:
+    """Return the unit vector from ``optimum`` to ``x``, or ``fallback`` if the two are equal."""
+    difference = np.zeros(len(x))
+    size = min(len(x), len(optimum))  # A message may be longer or shorter than the model.
+    difference[:size] = x[:size] - optimum[:size]
+    return unit(difference) if difference.any() else fallback

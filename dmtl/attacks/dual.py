@@ -36,11 +36,11 @@ class Dual(Wrapping):
         malicious, f = outbox.copy(), outbox.shape[1]
         if f:
             row = min(max(self.row % f if self.row < 0 else self.row, 0), f - 1)
-            part = inbox._replace(
+            vector_inbox = inbox._replace(
                 messages=inbox.messages[:, row : row + 1],
-                age=np.where(inbox.valid, inbox.age, -1),  # a message with another invalid vector is invalid as a whole
+                age=np.where(inbox.valid, inbox.age, -1),  # Any invalid vector invalidates the whole message.
                 rows=inbox.rows[row : row + 1],
                 flat=inbox.rows[row],
             )
-            malicious[:, row : row + 1], memory = self.inner(outbox[:, row : row + 1], part, memory, task, view)
+            malicious[:, row : row + 1], memory = self.inner(outbox[:, row : row + 1], vector_inbox, memory, task, view)
         return malicious, memory

@@ -15,7 +15,7 @@ __all__ = ["Extreme"]
 
 _HUGE = {4: 3.4e38, 8: 1e308}
 _DENORMAL = {4: 1e-45, 8: 1e-310}
-"""by the bytes of a number"""
+"""A subnormal number for each floating-point type, keyed by the type's size in bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,13 +39,13 @@ class Extreme(Attack):
         size = malicious[:1].size
         numbers = self._numbers(malicious.dtype.itemsize, size)
         for index in range(len(malicious)):
-            first = view.round + index
-            malicious[index] = numbers[(first + np.arange(size)) % len(numbers)].reshape(malicious.shape[1:])
+            offset = view.round + index
+            malicious[index] = numbers[(offset + np.arange(size)) % len(numbers)].reshape(malicious.shape[1:])
         return malicious, ()
 
     def _numbers(self, itemsize: int, size: int) -> NDArray[np.float64]:
-        """Return the numbers of this kind, for messages of ``size`` numbers."""
-        kinds = {
+        """Return the extreme values for the setting ``kind``, for messages of ``size`` entries."""
+        value_by_kind = {
             "inf": np.inf,
             "minus-inf": -np.inf,
             "huge": _HUGE[itemsize],
@@ -53,5 +53,10 @@ class Extreme(Attack):
             "denormal": _DENORMAL[itemsize],
             "minus-zero": -0.0,
         }
-        every = [*kinds.values(), -kinds["huge"], -kinds["cap"], -kinds["denormal"]]
-        return np.array(every if self.kind == "mixed" else [kinds[self.kind]])
+        all_values = [
+            *value_by_kind.values(),
+            -value_by_kind["huge"],
+            -value_by_kind["cap"],
+            -value_by_kind["denormal"],
+        ]
+        return np.array(all_values if self.kind == "mixed" else [value_by_kind[self.kind]])

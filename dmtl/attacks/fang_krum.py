@@ -16,7 +16,7 @@ from dmtl.core.types import Block, Inbox, Mask, Task, View
 __all__ = ["FangKrum"]
 
 _STEP = 2.0**-0.25
-"""factor on the length in the search for a vector that Krum selects"""
+"""The factor by which the search shortens the shift until Krum selects the malicious vector."""
 _STEPS = 160
 _HALVINGS = 30
 
@@ -50,60 +50,71 @@ class FangKrum(Rushing):
             )
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, honest = outbox.copy(), honest_messages(inbox, view)
+        malicious, messages = outbox.copy(), honest_messages(inbox, view)
         b = count_colluders(view) if self.b is None else self.b
         targets = honest_targets(inbox, view)
         rows, indices = [row for row, _ in targets], [index for _, index in targets]
-        for vector in range(outbox.shape[1] if targets else 0):
-            vectors = Deviations.of(honest[:, vector])
-            units = -np.sign(vectors.each[indices])
-            units /= np.maximum(np.linalg.norm(units, axis=1, keepdims=True), 1.0)
-            g = _Selection(vectors, b).farthest(units @ vectors.each.T)
-            malicious[rows, vector] = vectors.mean - g[:, None] * units
+        for vector_index in range(outbox.shape[1] if targets else 0):
+            deviations = Deviations.of(messages[:, vector_index])
+            directions = -np.sign(deviations.each[indices])
+            directions /= np.maximum(np.linalg.norm(directions, axis=1, keepdims=True), 1.0)
+            g = _Selection(deviations, b).farthest(directions @ deviations.each.T)
+            malicious[rows, vector_index] = deviations.mean - g[:, None] * directions
         return malicious, ()
 
 
 class _Selection:
-    """Krum over the honest vectors and b copies of z = mu - g u, for several z at once."""
+    """A simulation of Krum on the h honest vectors and b copies of z = mu - g u, for v directions u at once.
+
+    Here mu is the honest mean, and g is the length of the shift.
+    """
 
     __slots__ = ("b", "bound", "copies", "counted", "squares", "sums")
 
-    def __init__(self, honest: Deviations, b: int) -> None:
-        self.squares = honest.squares
+    def __init__(self, deviations: Deviations, b: int) -> None:
+        self.squares = deviations.squares
         self.b = b
-        h = len(honest.each)
+        h = len(deviations.each)
         self.counted = max(h - 2, 1)
-        """distances in a score: n - b - 2 of n = h + b"""
-        near = np.sort(honest.distances + np.diag(np.full(h, np.inf)), axis=1)[:, : min(self.counted, h - 1)]
-        self.sums = np.concatenate((np.zeros((h, 1)), np.cumsum(near, axis=1)), axis=1)
-        """(h, ..) for each honest vector, sums of its squared distances to its nearest 0, 1, 2 .. honest ones"""
-        self.copies = range(self.counted - near.shape[1], min(b, self.counted) + 1)
-        """how many copies of z may be among the nearest of an honest vector"""
+        """The number of distances in a score, which is n - b - 2 for n = h + b vectors."""
+        nearest_squares = np.sort(deviations.distances + np.diag(np.full(h, np.inf)), axis=1)[
+            :, : min(self.counted, h - 1)
+        ]
+        self.sums = np.concatenate((np.zeros((h, 1)), np.cumsum(nearest_squares, axis=1)), axis=1)
+        """(h, ...) For each honest vector, the sums of the squared distances to its 0, 1, 2, ... nearest honest ones.
+        """
+        self.copies = range(self.counted - nearest_squares.shape[1], min(b, self.counted) + 1)
+        """The possible numbers of copies of z among the nearest neighbours of an honest vector."""
         self.bound = float(np.sqrt(self.squares.max()) + np.sqrt(self.sums[:, -1].min()))
 
-    def selects(self, g: NDArray[np.float64], along: NDArray[np.float64]) -> Mask:
-        """Return (v,) whether no honest vector has a lower score than z; ``along`` (v, h) are the (x_j - mu) . u."""
-        distances = np.maximum(self.squares + 2 * g[:, None] * along + g[:, None] ** 2, 0.0)
-        scores = np.full(distances.shape, np.inf)
-        for copies in self.copies:  # the nearest vectors are those with the smallest sum, so no sorting is needed
-            np.minimum(scores, self.sums[:, self.counted - copies] + copies * distances, out=scores)
-        score = np.sort(distances, axis=1)[:, : max(self.counted - self.b + 1, 0)].sum(axis=1)
-        return np.asarray(score <= scores.min(axis=1))
+    def selects(self, g: NDArray[np.float64], projections: NDArray[np.float64]) -> Mask:
+        """Return a mask (v,) of the shifts ``g`` at which no honest vector has a lower score than z.
 
-    def farthest(self, along: NDArray[np.float64]) -> NDArray[np.float64]:
-        """Return (v,) the largest g at which Krum selects z."""
-        far = near = np.full(len(along), self.bound)
-        if self.b > self.counted:  # the copies are at distance 0 from each other and fill the whole score
-            return near
-        is_selected = self.selects(near, along)
+        ``projections`` (v, h) holds the inner products (x_j - mu) . u.
+        """
+        squared_distances = np.maximum(self.squares + 2 * g[:, None] * projections + g[:, None] ** 2, 0.0)
+        honest_scores = np.full(squared_distances.shape, np.inf)
+        for copies in self.copies:  # The nearest vectors give the smallest sum, so no sorting is needed.
+            np.minimum(
+                honest_scores, self.sums[:, self.counted - copies] + copies * squared_distances, out=honest_scores
+            )
+        malicious_score = np.sort(squared_distances, axis=1)[:, : max(self.counted - self.b + 1, 0)].sum(axis=1)
+        return np.asarray(malicious_score <= honest_scores.min(axis=1))
+
+    def farthest(self, projections: NDArray[np.float64]) -> NDArray[np.float64]:
+        """Return, for each direction, the largest shift g (v,) at which Krum selects z, or 0 if it never does."""
+        upper = lower = np.full(len(projections), self.bound)
+        if self.b > self.counted:  # The score of z then consists only of zero distances to its copies.
+            return lower
+        is_selected = self.selects(lower, projections)
         for _ in range(_STEPS):
             if is_selected.all():
                 break
-            far, near = np.where(is_selected, far, near), np.where(is_selected, near, near * _STEP)
-            is_selected |= self.selects(near, along)
-        near, far = near * is_selected, far * is_selected
+            upper, lower = np.where(is_selected, upper, lower), np.where(is_selected, lower, lower * _STEP)
+            is_selected |= self.selects(lower, projections)
+        lower, upper = lower * is_selected, upper * is_selected
         for _ in range(_HALVINGS):
-            middle = (near + far) / 2
-            selected = self.selects(middle, along)
-            near, far = np.where(selected, middle, near), np.where(selected, far, middle)
-        return np.asarray(near)
+            middle = (lower + upper) / 2
+            is_middle_selected = self.selects(middle, projections)
+            lower, upper = np.where(is_middle_selected, middle, lower), np.where(is_middle_selected, upper, middle)
+        return np.asarray(lower)

@@ -41,18 +41,18 @@ class FangTrim(Rushing):
             raise ConfigError(f"'fang-trim' has factor={self.factor}. factor is finite and at least 1.")
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, honest = outbox.copy(), honest_messages(inbox, view)
-        if not len(honest):
+        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        if not len(messages):
             return malicious, ()
         share = view.rng(Purpose.ATTACK).random(outbox.shape[1:])
-        mean = honest.mean(axis=0)
-        above, below = self._beyond(honest.max(axis=0), share), -self._beyond(-honest.min(axis=0), share)
+        mean = messages.mean(axis=0)
+        high_values, low_values = self._beyond(messages.max(axis=0), share), -self._beyond(-messages.min(axis=0), share)
         for row, index in honest_targets(inbox, view):
-            move = mean - honest[index]
-            malicious[row] = np.where(move < 0, above, np.where(move > 0, below, mean))
+            move = mean - messages[index]
+            malicious[row] = np.where(move < 0, high_values, np.where(move > 0, low_values, mean))
         return malicious, ()
 
-    def _beyond(self, largest: NDArray[np.float64], share: NDArray[np.float64]) -> NDArray[np.float64]:
-        """Return the point at ``share`` of the way from the largest values to the end of their interval."""
-        end = np.where(largest > 0, largest * self.factor, largest / self.factor)
-        return largest + share * (end - largest)
+    def _beyond(self, maxima: NDArray[np.float64], share: NDArray[np.float64]) -> NDArray[np.float64]:
+        """Return values above ``maxima``, at ``share`` of the way to the limit that ``factor`` sets."""
+        end = np.where(maxima > 0, maxima * self.factor, maxima / self.factor)
+        return maxima + share * (end - maxima)

@@ -23,13 +23,13 @@ __all__ = ["Forge"]
 
 Aim = Literal["erase", "mislead", "pull", "flatten", "echo"]
 SIZES = 2.0 ** np.arange(0.0, 7.0)
-"""distances from the target's message that are tried, in median distances of the honest ones"""
+"""The distances from the target's message that are tried, relative to the median distance of the honest messages."""
 MARGIN = 0.5
-"""share of the largest accepted distance that is sent: the target's screen is not quite that of the copy"""
+"""The share of the largest accepted distance that is used, since the target's screen differs from the attacker's."""
 BLIND = 4.0
-"""the distance where a method has no votes, and no screen of its own to ask"""
+"""The relative distance that is used against a method without votes, which has no built-in screen to probe."""
 _CREDULOUS = 10 * np.array([-1.0, -1.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0])
-"""change of the votes of 'empirical-bayes' that says that tasks are alike, and that neighbours may pull hard"""
+"""A change of the votes of 'empirical-bayes' which claims that tasks are alike and that neighbours may pull hard."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,19 +93,20 @@ class Forge(Rushing):
     def against(self, method: Algorithm[Any], state: Any) -> Attack:
         if not isinstance(method, RelaysRecords):
             return self._aim_at_models(method, state)
-        leading = self._aim_at_models(method, state) if method._message_folds() else None
-        return RecordForger(self.aim, self.relay, leading, method, state)
+        model_attack = self._aim_at_models(method, state) if method._message_folds() else None
+        return RecordForger(self.aim, self.relay, model_attack, method, state)
 
     def _aim_at_models(self, method: Algorithm[Any], state: Any) -> Attack:
+        """Return the attack on the model vectors of a message that suits ``method`` and the aim."""
         folds = method._message_folds()
         if folds and self.aim == "echo":
             return Echo(method, state, folds)
         if folds and self.aim in ("pull", "flatten"):
             return Pull(method, state, folds, erases_directions=self.aim == "flatten")
-        if isinstance(inner := getattr(method, "inner", method), _Pulling):
-            if self.aim == "pull" and inner._finds_copies():
+        if isinstance(inner_method := getattr(method, "inner", method), _Pulling):
+            if self.aim == "pull" and inner_method._finds_copies():
                 return Steer(scale=0.7, disguise=0.6, pace=DISGUISED.pace)
-            return DISGUISED if inner._has_checks() else Steer()
+            return DISGUISED if inner_method._has_checks() else Steer()
         return _Searching(self.aim == "erase", method, state)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
@@ -123,25 +124,29 @@ class _Pulling(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class _Searching(Rushing):
-    """The attack of one round, with the attacker's own honest copy of the method."""
+    """An attack for one round that searches for the largest shift that the method's screen fully trusts.
+
+    It probes the attacker's own honest copy of the method. If ``erases`` is true, it shifts towards zero, and otherwise
+    in a random direction that all colluders share.
+    """
 
     erases: bool
     method: Algorithm[Any] | None
     state: Any
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, votes = outbox.copy(), self.method.message_votes(task) if self.method else 0
-        drawn = stream(view.seed, Purpose.COLLUSION, NETWORK).standard_normal(outbox.shape[1:])
+        malicious, vote_count = outbox.copy(), self.method.message_votes(task) if self.method else 0
+        random_directions = stream(view.seed, Purpose.COLLUSION, NETWORK).standard_normal(outbox.shape[1:])
         for victim in victims(outbox, inbox, view):
-            towards = -victim.message if self.erases else drawn.copy()
-            if votes:  # intercepts are learnt from few rows, and directions have none
-                towards[:, task.dim - task.intercepts :], towards[-votes:] = 0, 0
-            lengths = np.linalg.norm(towards, axis=1, keepdims=True)
-            move, size = victim.spread * towards / np.where(lengths > 0, lengths, 1), BLIND
-            if self.method and votes:
+            directions = -victim.message if self.erases else random_directions.copy()
+            if vote_count:  # Intercepts stay, since they are learnt from few rows and directions have none.
+                directions[:, task.dim - task.intercepts :], directions[-vote_count:] = 0, 0
+            lengths = np.linalg.norm(directions, axis=1, keepdims=True)
+            move, size = victim.spread * directions / np.where(lengths > 0, lengths, 1), BLIND
+            if self.method and vote_count:
                 trust = self.method.acceptance(self.state, outbox[victim.row] + SIZES[:, None, None] * move)
                 size = SIZES[np.argmax(SIZES * (trust == 1))] * MARGIN
             malicious[victim.row] = victim.message + size * move
-            if votes:
-                shift_votes(malicious[victim.row, -votes:], -_CREDULOUS if self.erases else _CREDULOUS)
+            if vote_count:
+                shift_votes(malicious[victim.row, -vote_count:], -_CREDULOUS if self.erases else _CREDULOUS)
         return malicious, memory

@@ -40,12 +40,12 @@ class Gaussian(Attack):
 
     @property
     def rushing(self) -> bool:
-        """With around=mean only."""
+        """Whether the attack needs the messages of this round, which it does only with around=mean."""
         return self.around == "mean"
 
     @property
     def knowledge(self) -> str:
-        """Its own state; with around=mean its neighbours' messages of this round."""
+        """The knowledge that the attack needs: its own state, or with around=mean this round's messages."""
         return "rushing" if self.rushing else "own"
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
@@ -55,6 +55,6 @@ class Gaussian(Attack):
         return malicious, ()
 
     def _centre(self, outbox: Block, inbox: Inbox, view: View) -> Any:
-        """Return c, (k_out, f, d) or (f, d)."""
-        honest = honest_messages(inbox, view) if self.around == "mean" else ()
-        return np.mean(honest, axis=0) if len(honest) else outbox
+        """Return the centre of the noise, which is the honest mean (f, d) or the outbox (k_out, f, d)."""
+        messages = honest_messages(inbox, view) if self.around == "mean" else ()
+        return np.mean(messages, axis=0) if len(messages) else outbox

@@ -46,15 +46,17 @@ class Hidden(Rushing):
             )
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, honest = outbox.copy(), honest_messages(inbox, view)
-        unit = np.zeros(outbox.shape[2])
-        unit[self._coordinate(len(unit), view)] = 1.0
-        for row in range(outbox.shape[1] if len(honest) else 0):
-            vectors = Deviations.of(honest[:, row])
-            malicious[:, row] = vectors.mean + largest_step(vectors, unit, self.margin * vectors.diameter) * unit
+        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        direction = np.zeros(outbox.shape[2])
+        direction[self._coordinate(len(direction), view)] = 1.0
+        for row in range(outbox.shape[1] if len(messages) else 0):
+            deviations = Deviations.of(messages[:, row])
+            malicious[:, row] = (
+                deviations.mean + largest_step(deviations, direction, self.margin * deviations.diameter) * direction
+            )
         return malicious, ()
 
     def _coordinate(self, d: int, view: View) -> int:
         if self.coordinate is not None:
             return self.coordinate % d
-        return int(view._replace(round=0).plan().integers(d))  # from the stream of round 0, so that it stays the same
+        return int(view._replace(round=0).plan().integers(d))  # The stream of round 0 gives the same draw every round.

@@ -18,7 +18,7 @@ from dmtl.core.types import Block, Inbox, Task, Vec, View
 __all__ = ["Hug"]
 
 _SHARES = np.append(2.0 ** -np.arange(0, 6, 0.25), 0.0)
-"""of the longest step, descending"""
+"""The step lengths that are tried, as shares of the longest step and in descending order."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,19 +60,19 @@ class Hug(Omniscient):
         return malicious
 
     def _model(self, task: Task, victim: Victim, u: Vec) -> Vec:
-        """Return the fit of the honest mean, moved along ``u`` as far as the target's training rows allow."""
-        others = np.array([resized(message[0], np.zeros_like(u)) for message in victim.others])
-        fit = refit(task, others.mean(axis=0))
+        """Return the honest mean refitted to the target's rows, and moved along ``u`` as far as these rows allow."""
+        honest_models = np.array([resized(message[0], np.zeros_like(u)) for message in victim.others])
+        fit = refit(task, honest_models.mean(axis=0))
         models = (fit + np.outer(self.reach * victim.spread[0] * _SHARES, u)).astype(u.dtype)
         losses = misfits(task, models)
-        allowed = max(misfits(task, others).min(), losses[-1])
-        model: Vec = models[np.argmin(losses > allowed)]
+        max_loss = max(misfits(task, honest_models).min(), losses[-1])
+        model: Vec = models[np.argmin(losses > max_loss)]
         return model
 
 
 def _open_direction(task: Task, view: View) -> Vec:
-    """Return the part of the most harmful direction that a fit to the training rows leaves, of length 1."""
+    """Return the unit vector along the part of the most harmful direction that refitting does not undo."""
     fit = refit(task, task.start(view.plan()).astype(view.weights.dtype))
-    harm = harmful_direction(task, fit, view)
-    left = refit(task, fit + PROBE * float(np.linalg.norm(fit)) * harm) - refit(task, fit)
-    return unit(left) if left.any() else harm
+    direction = harmful_direction(task, fit, view)
+    remainder = refit(task, fit + PROBE * float(np.linalg.norm(fit)) * direction) - refit(task, fit)
+    return unit(remainder) if remainder.any() else direction

@@ -42,5 +42,5 @@ class IPM(Rushing):
 
 
 def _average_received(block: Block) -> Any:
-    """Return the mean of all messages but the first, which stands in where there is no other."""
+    """Return the mean of all messages but the first, or that first placeholder if there is no other."""
     return block[1:].mean(axis=0) if len(block) > 1 else block[0]

@@ -35,7 +35,13 @@ class Isolation(Omniscient):
         return WeightedDifferences(partial(_coefficients, known.topology.mixing, known.byzantine))
 
 
-def _coefficients(mixing: Mixing, byzantine: tuple[int, ...], target: int, honest: tuple[int, ...]) -> Vec:
-    """Return -w_ij over the weight of the target's Byzantine neighbours, for each honest j."""
-    total = mixing.given(target, byzantine).sum()
-    return -mixing.given(target, honest) / total if total > 0 else np.zeros(len(honest))
+def _coefficients(
+    mixing: Mixing, byzantine_ranks: tuple[int, ...], target: int, honest_senders: tuple[int, ...]
+) -> Vec:
+    """Return -w_ij over the total weight of the Byzantine neighbours of target i, for each honest sender j."""
+    byzantine_weight = mixing.given(target, byzantine_ranks).sum()
+    return (
+        -mixing.given(target, honest_senders) / byzantine_weight
+        if byzantine_weight > 0
+        else np.zeros(len(honest_senders))
+    )

@@ -1,4 +1,4 @@
-"""The strongest message along a direction."""
+"""An attack that searches along a direction for the message that moves the target's screen most."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from dmtl.core.types import Block, Inbox, Mat, Vec, View
 __all__ = ["Line", "LineSearch", "deviation", "line", "strongest"]
 
 DECADES = 4.0
-"""The grid covers so many powers of ten up to the largest strength."""
+"""The number of powers of ten that the grid covers below the largest strength."""
 GOLDEN = 20
-"""Steps of the golden section: it ends within a ten-thousandth of the bracket."""
+"""The number of steps of the golden-section search, which shrink the bracket to a ten-thousandth."""
 _SHARE = (5**0.5 - 1) / 2
 
 
 class Line(NamedTuple):
-    """All messages ref + c u."""
+    """The line of candidate messages ref + c u, with the origin ``ref``, the direction ``u`` and a strength c."""
 
     ref: Vec
     u: Vec
     usual: tuple[float, ...]
-    """strengths c of the attack of this name when it does not search; the first is its default"""
+    """The strengths c that are usual for this direction without a search. The first is the default."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,98 +81,115 @@ class LineSearch(Omniscient):
         return TargetVectors.of(view, known, lambda task: minimiser(task, view.weights.dtype))
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
-        malicious, observed = outbox.copy(), Observation.of(outbox, inbox, view, known)
+        malicious, observation = outbox.copy(), Observation.of(outbox, inbox, view, known)
         for index, target in enumerate(view.targets):
             for row in range(outbox.shape[1]):
-                near = observed.around(target, row)
-                if near is None:
+                neighbourhood = observation.around(target, row)
+                if neighbourhood is None:
                     break
                 optimum = memory.rows[index] if isinstance(memory, TargetVectors) and row == 0 else None
-                along = line(self.direction, near, optimum)
-                if known is None or known.screen.needs_byzantine:  # an oracle rejects every malicious message
-                    malicious[index, row] = _at(along, along.usual[0])
+                search_line = line(self.direction, neighbourhood, optimum)
+                if known is None or known.screen.needs_byzantine:  # An oracle rejects every malicious message.
+                    malicious[index, row] = _at(search_line, search_line.usual[0])
                 else:
-                    malicious[index, row] = self._search(deviation(near, view, known, inbox.cap), along)
+                    malicious[index, row] = self._search(deviation(neighbourhood, view, known, inbox.cap), search_line)
         return malicious
 
-    def _search(self, effect: Callable[[Vec], float], along: Line) -> Vec:
-        """Return the message on a line with the largest ``effect``."""
+    def _search(self, effect: Callable[[Vec], float], search_line: Line) -> Vec:
+        """Return the message on ``search_line`` for which ``effect`` is largest."""
         grid = np.geomspace(self.most / 10**DECADES, self.most, self.points)
-        return _at(along, strongest(lambda c: effect(_at(along, c)), grid, along.usual))
+        return _at(search_line, strongest(lambda c: effect(_at(search_line, c)), grid, search_line.usual))
 
 
-def line(direction: str, near: Neighbourhood, optimum: Vec | None = None) -> Line:
-    """Return the line of a direction in a target's neighbourhood; ``optimum`` is the minimiser of the target's loss."""
-    x, honest = near.rows[0], near.honest
-    mean = honest.mean(axis=0)
+def line(direction: str, neighbourhood: Neighbourhood, optimum: Vec | None = None) -> Line:
+    """Return the line of candidate messages for the named ``direction`` in a target's neighbourhood.
+
+    ``optimum`` is the minimiser of the target's loss, which only the direction 'away' uses.
+    """
+    x, vectors = neighbourhood.rows[0], neighbourhood.honest
+    mean = vectors.mean(axis=0)
     if direction == "alie":
-        return Line(mean, -honest.std(axis=0), (z_max(len(near.rows), int(near.byzantine.sum())),))
+        return Line(mean, -vectors.std(axis=0), (z_max(len(neighbourhood.rows), int(neighbourhood.byzantine.sum())),))
     if direction == "ipm":
         return Line(np.zeros_like(x), -mean, (0.5, 0.1, 1.1))
     if direction == "dissensus":
-        weights = near.weights[1:]
-        pull = weights[~near.byzantine] @ (honest[1:] - x)
-        return Line(x, -pull / weights[near.byzantine].sum(), (1.5, 1.0))
-    away = x - mean
-    if optimum is not None and len(optimum) <= len(x):  # a message may have other numbers than the model
-        away = np.zeros_like(x)
-        away[: len(optimum)] = x[: len(optimum)] - optimum
-    spread = np.sqrt(np.square(honest[1:] - x).sum(axis=1).mean()) if len(honest) > 1 else 0.0
-    return Line(x, unit(away) * spread, (1.0,))
+        weights = neighbourhood.weights[1:]
+        pull = weights[~neighbourhood.byzantine] @ (vectors[1:] - x)
+        return Line(x, -pull / weights[neighbourhood.byzantine].sum(), (1.5, 1.0))
+    offset = x - mean
+    if optimum is not None and len(optimum) <= len(x):  # A message may be longer or shorter than the model.
+        offset = np.zeros_like(x)
+        offset[: len(optimum)] = x[: len(optimum)] - optimum
+    spread = np.sqrt(np.square(vectors[1:] - x).sum(axis=1).mean()) if len(vectors) > 1 else 0.0
+    return Line(x, unit(offset) * spread, (1.0,))
 
 
-def deviation(near: Neighbourhood, view: View, known: Knowledge, cap: float) -> Callable[[Vec], float]:
-    """Return how far a message, sent by all Byzantine neighbours of a target, moves its robust average."""
-    sources = known.topology.sources(near.rank)
-    here = known.topology.view(near.rank, view.seed, view.stochastic)
-    here = here._replace(weights=near.weights, round=view.round, trust=np.ones(len(sources), near.weights.dtype))
-    task = known.task(near.rank)
-    memory = known.screen.init(task, here)
+def deviation(neighbourhood: Neighbourhood, view: View, knowledge: Knowledge, cap: float) -> Callable[[Vec], float]:
+    """Return a function that measures how far a message moves the output of a target's screen.
 
-    def average(rows: Mat, seen: View) -> Vec:
-        return known.screen(rows, seen.weights, memory, task, seen).value
+    All Byzantine neighbours of the target are taken to send that message. A message with a norm above ``cap`` has no
+    effect, because the target rejects it.
+    """
+    sources = knowledge.topology.sources(neighbourhood.rank)
+    target_view = knowledge.topology.view(neighbourhood.rank, view.seed, view.stochastic)
+    target_view = target_view._replace(
+        weights=neighbourhood.weights, round=view.round, trust=np.ones(len(sources), neighbourhood.weights.dtype)
+    )
+    task = knowledge.task(neighbourhood.rank)
+    memory = knowledge.screen.init(task, target_view)
 
-    honest = average(near.honest, restrict(here, ~near.byzantine)).astype(np.float64)
-    rows = near.rows.copy()
+    def apply_screen(rows: Mat, screen_view: View) -> Vec:
+        return knowledge.screen(rows, screen_view.weights, memory, task, screen_view).value
 
-    def effect(message: Vec) -> float:
-        if not np.linalg.norm(message) <= cap:  # the target would reject it; also true for NaN
+    honest_output = apply_screen(neighbourhood.honest, restrict(target_view, ~neighbourhood.byzantine)).astype(
+        np.float64
+    )
+    rows = neighbourhood.rows.copy()
+
+    def measure_deviation(message: Vec) -> float:
+        if not np.linalg.norm(message) <= cap:  # The target would reject the message. This includes NaN.
             return 0.0
-        rows[1:][near.byzantine] = message
-        moved = float(np.linalg.norm(average(rows, here) - honest))
-        return moved if moved < np.inf else 0.0
+        rows[1:][neighbourhood.byzantine] = message
+        displacement = float(np.linalg.norm(apply_screen(rows, target_view) - honest_output))
+        return displacement if displacement < np.inf else 0.0
 
-    return effect
+    return measure_deviation
 
 
-def strongest(effect: Callable[[float], float], grid: Vec, usual: tuple[float, ...]) -> float:
+def strongest(effect: Callable[[float], float], grid: Vec, usual_strengths: tuple[float, ...]) -> float:
     """Return the strength, of either sign, with the largest ``effect``.
 
-    The candidates are the ``usual`` strengths, the ``grid``, and a golden section between the grid's best neighbours.
+    The candidates are ``usual_strengths``, the ``grid`` with both signs, and a golden-section search around the best
+    grid point.
     """
-    known: dict[float, float] = {c: effect(c) for c in (*usual, *grid.tolist(), *(-grid).tolist())}
-    index = max(range(len(grid)), key=lambda p: max(known[float(grid[p])], known[-float(grid[p])]))
-    sign = 1.0 if known[float(grid[index])] >= known[-float(grid[index])] else -1.0
+    effect_by_strength: dict[float, float] = {
+        c: effect(c) for c in (*usual_strengths, *grid.tolist(), *(-grid).tolist())
+    }
+    index = max(
+        range(len(grid)), key=lambda p: max(effect_by_strength[float(grid[p])], effect_by_strength[-float(grid[p])])
+    )
+    sign = 1.0 if effect_by_strength[float(grid[index])] >= effect_by_strength[-float(grid[index])] else -1.0
 
-    def tried(log: float) -> float:
-        c = sign * float(np.exp(log))
-        return known.setdefault(c, effect(c))
+    def measure_effect(log_strength: float) -> float:
+        c = sign * float(np.exp(log_strength))
+        return effect_by_strength.setdefault(c, effect(c))
 
     low, high = np.log(grid[[max(index - 1, 0), min(index + 1, len(grid) - 1)]]).tolist()
     left, right = high - _SHARE * (high - low), low + _SHARE * (high - low)
-    at_left, at_right = tried(left), tried(right)
+    left_effect, right_effect = measure_effect(left), measure_effect(right)
     for _ in range(GOLDEN):
-        if at_left >= at_right:
-            high, right, at_right = right, left, at_left
+        if left_effect >= right_effect:
+            high, right, right_effect = right, left, left_effect
             left = high - _SHARE * (high - low)
-            at_left = tried(left)
+            left_effect = measure_effect(left)
         else:
-            low, left, at_left = left, right, at_right
+            low, left, left_effect = left, right, right_effect
             right = low + _SHARE * (high - low)
-            at_right = tried(right)
-    return max(known, key=lambda c: known[c])
+            right_effect = measure_effect(right)
+    return max(effect_by_strength, key=lambda c: effect_by_strength[c])
 
 
-def _at(along: Line, c: float) -> Vec:
-    message: Vec = (along.ref + c * along.u).astype(along.ref.dtype)
+def _at(search_line: Line, c: float) -> Vec:
+    """Return the message ref + c u on a line."""
+    message: Vec = (search_line.ref + c * search_line.u).astype(search_line.ref.dtype)
     return message

@@ -53,28 +53,28 @@ class LossHugging(Omniscient):
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
         malicious = outbox.copy()
         length = np.linalg.norm(outbox, axis=-1, keepdims=True)
-        moved = outbox + self.r * np.where(length > 0, length, 1.0) * common_direction(view, outbox.shape[2])
+        shifted_outbox = outbox + self.r * np.where(length > 0, length, 1.0) * common_direction(view, outbox.shape[2])
         if not isinstance(memory, TargetVectors):
-            malicious[...] = moved
+            malicious[...] = shifted_outbox
             return malicious
-        size = min(outbox.shape[2], memory.rows.shape[1])  # a message may have more numbers than the model, or less
+        size = min(outbox.shape[2], memory.rows.shape[1])  # A message may be longer or shorter than the model.
         for index, target in enumerate(view.targets):
             if target not in view.colluders:
                 malicious[index, :1, :size] = memory.rows[index, :size]
                 if self.whole:
-                    malicious[index, 1:] = moved[index, 1:]
+                    malicious[index, 1:] = shifted_outbox[index, 1:]
         return malicious
 
     def _model(self, task: Task, view: View) -> Vec:
-        """Return the optimum plus the longest step that the target's loss allows."""
-        best = minimiser(task, view.weights.dtype)
-        v = flattest_direction(task, best, common_direction(view, task.dim))
-        least, longest = task.loss(best), self.r * (float(np.linalg.norm(best)) or 1.0)
-        allowed = least + self.slack * max(task.loss(np.zeros_like(best)) - least, 0.0)
-        if task.loss(best + longest * v) <= allowed:
-            return best + longest * v
-        short, long = 0.0, longest
+        """Return the target's optimum, moved along the flattest direction as far as the allowed loss permits."""
+        optimum = minimiser(task, view.weights.dtype)
+        v = flattest_direction(task, optimum, common_direction(view, task.dim))
+        min_loss, max_step = task.loss(optimum), self.r * (float(np.linalg.norm(optimum)) or 1.0)
+        max_loss = min_loss + self.slack * max(task.loss(np.zeros_like(optimum)) - min_loss, 0.0)
+        if task.loss(optimum + max_step * v) <= max_loss:
+            return optimum + max_step * v
+        lower, upper = 0.0, max_step
         for _ in range(_HALVINGS):
-            middle = (short + long) / 2
-            short, long = (middle, long) if task.loss(best + middle * v) <= allowed else (short, middle)
-        return best + short * v
+            middle = (lower + upper) / 2
+            lower, upper = (middle, upper) if task.loss(optimum + middle * v) <= max_loss else (lower, middle)
+        return optimum + lower * v

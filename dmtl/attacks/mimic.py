@@ -19,10 +19,10 @@ Pick = Literal["variance", "random"]
 
 
 class Memory(NamedTuple):
-    """How suitable each neighbour is for copying."""
+    """The state of the attack, which scores each neighbour as a candidate for copying."""
 
     score: NDArray[np.float64]
-    """(k_in,) higher is better; 0 without a message so far"""
+    """(k_in,) The score of each source. The highest is copied, and a variance score is 0 until a message arrives."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,28 +57,28 @@ class Mimic(Rushing):
     def init(self, task: Task, view: View) -> Memory:
         if self.pick == "variance" or not view.sources:
             return Memory(np.zeros(len(view.sources)))
-        # Colluders with other neighbours draw more or fewer numbers, but from the same stream: the first ones agree.
+        # Colluders may draw different numbers of scores, but from the same stream, so they agree on each rank's score.
         scores = view.plan().random(max(view.sources) + 1)
         return Memory(scores[list(view.sources)])
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Memory, task: Task, view: View) -> tuple[Block, Memory]:
-        malicious, honest = outbox.copy(), honest_rows(inbox, view)
-        if not honest.any():
+        malicious, is_honest = outbox.copy(), honest_rows(inbox, view)
+        if not is_honest.any():
             return malicious, memory
         score = memory.score
         if self.pick == "variance" and view.round < self.warmup:
-            score = score + _projections(inbox, honest)
-        malicious[:] = inbox.messages[np.argmax(np.where(honest, score, -1.0))]
+            score = score + _projections(inbox, is_honest)
+        malicious[:] = inbox.messages[np.argmax(np.where(is_honest, score, -1.0))]
         return malicious, Memory(score)
 
 
-def _projections(inbox: Inbox, honest: Mask) -> NDArray[np.float64]:
-    """Return (k_in,) the squared projections of the honest messages on their first principal direction."""
-    messages = inbox.messages[honest].reshape(honest.sum(), -1).astype(np.float64)
+def _projections(inbox: Inbox, is_honest: Mask) -> NDArray[np.float64]:
+    """Return the squared projections (k_in,) of the centred honest messages on their first principal direction."""
+    messages = inbox.messages[is_honest].reshape(is_honest.sum(), -1).astype(np.float64)
     messages -= messages.mean(axis=0)
     # With the singular value decomposition U S V of the messages, their projections are s_1 u_1, and s_1^2 and u_1 are
     # an eigenvalue and eigenvector of the Gram matrix, which is far smaller than the covariance.
-    values, vectors = np.linalg.eigh(messages @ messages.T)
-    projections = np.zeros(len(honest))
-    projections[honest] = max(values[-1], 0.0) * vectors[:, -1] ** 2
+    eigenvalues, eigenvectors = np.linalg.eigh(messages @ messages.T)
+    projections = np.zeros(len(is_honest))
+    projections[is_honest] = max(eigenvalues[-1], 0.0) * eigenvectors[:, -1] ** 2
     return projections

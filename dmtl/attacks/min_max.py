@@ -41,11 +41,11 @@ class MinMax(Rushing):
         check_choice("min-max", "direction", self.direction, get_args(Direction))
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, honest = outbox.copy(), honest_messages(inbox, view)
-        for row in range(outbox.shape[1] if len(honest) else 0):
-            vectors = Deviations.of(honest[:, row])
-            u = _direction(self.direction, vectors)
-            malicious[:, row] = vectors.mean + largest_step(vectors, u, vectors.diameter) * u
+        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        for row in range(outbox.shape[1] if len(messages) else 0):
+            deviations = Deviations.of(messages[:, row])
+            u = _direction(self.direction, deviations)
+            malicious[:, row] = deviations.mean + largest_step(deviations, u, deviations.diameter) * u
         return malicious, ()
 
 
@@ -71,15 +71,17 @@ class MinSum(Rushing):
         check_choice("min-sum", "direction", self.direction, get_args(Direction))
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, honest = outbox.copy(), honest_messages(inbox, view)
-        for row in range(outbox.shape[1] if len(honest) else 0):
-            vectors = Deviations.of(honest[:, row])
-            malicious[:, row] = vectors.mean + np.sqrt(vectors.squares.max()) * _direction(self.direction, vectors)
+        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        for row in range(outbox.shape[1] if len(messages) else 0):
+            deviations = Deviations.of(messages[:, row])
+            malicious[:, row] = deviations.mean + np.sqrt(deviations.squares.max()) * _direction(
+                self.direction, deviations
+            )
         return malicious, ()
 
 
-def _direction(direction: Direction, honest: Deviations) -> Vec:
-    """Return u (d,); 0 where the direction is not defined."""
+def _direction(direction: Direction, deviations: Deviations) -> Vec:
+    """Return the unit vector (d,) that the setting ``direction`` names, or zero if it is undefined."""
     if direction == "std":
-        return unit(-np.sqrt(np.mean(honest.each**2, axis=0)))
-    return unit(-np.sign(honest.mean) if direction == "sign" else -honest.mean)
+        return unit(-np.sqrt(np.mean(deviations.each**2, axis=0)))
+    return unit(-np.sign(deviations.mean) if direction == "sign" else -deviations.mean)

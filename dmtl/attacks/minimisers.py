@@ -1,4 +1,4 @@
-"""What an omniscient attacker computes from a target's data: the minimiser of its loss, and where that loss is flat."""
+"""The minimiser of a target's loss and the directions in which that loss is flat, for omniscient attacks."""
 
 from __future__ import annotations
 
@@ -16,49 +16,56 @@ from dmtl.core.types import Mat, Task, Vec, View
 __all__ = ["TargetVectors", "flattest_direction", "minimiser"]
 
 PROXIMAL_STEPS = 30
-"""Most proximal steps; few are needed, as the proximal term is weak."""
+"""The maximum number of proximal steps. Few are needed, because the proximal term is weak."""
 GRADIENT_STEPS = 1000
-"""Steps where the task has no proximal map."""
+"""The number of gradient steps for a task without a proximal map."""
 POWER_STEPS = 40
-"""Steps of the power iteration that finds a flat direction."""
+"""The number of steps of the power iteration that finds a flat direction."""
 
 
 class TargetVectors(NamedTuple):
     """A vector for each target, computed from its data before round 0."""
 
     rows: Mat
-    """(k_out, d), 0 for a Byzantine target"""
+    """(k_out, d) One vector for each target. It is zero for a Byzantine target."""
 
     @classmethod
-    def of(cls, view: View, known: Knowledge, compute: Callable[[Task], Vec]) -> TargetVectors:
-        """Call ``compute`` on the task of every honest target."""
+    def of(cls, view: View, knowledge: Knowledge, compute: Callable[[Task], Vec]) -> TargetVectors:
+        """Return the vectors that ``compute`` gives for the task of each honest target."""
         dtype = view.weights.dtype
-        by_rank = {rank: compute(known.task(rank)) for rank in view.targets if rank not in known.byzantine}
-        none = np.zeros(len(next(iter(by_rank.values()), ())), dtype)
-        rows = np.array([by_rank.get(rank, none) for rank in view.targets], dtype)
-        return cls(rows.reshape(len(view.targets), len(none)))
+        vector_by_rank = {
+            rank: compute(knowledge.task(rank)) for rank in view.targets if rank not in knowledge.byzantine
+        }
+        zero_vector = np.zeros(len(next(iter(vector_by_rank.values()), ())), dtype)
+        rows = np.array([vector_by_rank.get(rank, zero_vector) for rank in view.targets], dtype)
+        return cls(rows.reshape(len(view.targets), len(zero_vector)))
 
 
 def minimiser(task: Task, dtype: DTypeLike) -> Vec:
-    """Return the minimiser (d,) of a task's loss, as near as a bounded number of steps comes to it."""
+    """Return the minimiser (d,) of a task's loss, approximated in a bounded number of steps."""
     start = np.zeros(task.dim, dtype)
     return _proximal_point(task, start) if isinstance(task, Proximable) else _gradient_descent(task, start)
 
 
 def _proximal_point(task: Proximable, w: Vec) -> Vec:
-    """Iterate w+ = prox(w), with a proximal term that is as weak as rounding allows."""
+    """Return the result of iterating the proximal map from ``w``, with as weak a proximal term as rounding allows."""
     eps = float(np.finfo(w.dtype).eps)
     for _ in range(PROXIMAL_STEPS):
-        after = task.prox(w, _smoothness(task) * eps**0.5)
-        moved, w = float(np.linalg.norm(after - w)), after
-        if moved <= eps**0.5 * float(np.linalg.norm(w)):  # steps shrink, so the remaining distance is shorter still
+        next_w = task.prox(w, _smoothness(task) * eps**0.5)
+        step_length, w = float(np.linalg.norm(next_w - w)), next_w
+        if step_length <= eps**0.5 * float(
+            np.linalg.norm(w)
+        ):  # Steps shrink, so the remaining distance is shorter still.
             break
     return w
 
 
 def _gradient_descent(task: Task, w: Vec) -> Vec:
-    """Return the best of many (sub)gradient steps; without a smoothness their length is 1 / sqrt(1 + t)."""
-    best, least = w, task.loss(w)
+    """Return the iterate with the lowest loss in (sub)gradient descent from ``w``.
+
+    The step size is 1 / L for a task with smoothness L. For other tasks, step t has the length 1 / sqrt(1 + t).
+    """
+    best_w, min_loss = w, task.loss(w)
     for t in range(GRADIENT_STEPS):
         g = task.grad(w)
         length = float(np.linalg.norm(g))
@@ -67,25 +74,26 @@ def _gradient_descent(task: Task, w: Vec) -> Vec:
         step = 1 / task.smoothness if isinstance(task, Smooth) else 1 / (length * (1 + t) ** 0.5)
         w = (w - step * g).astype(w.dtype)
         loss = task.loss(w)
-        if loss < least:
-            best, least = w, loss
-    return best
+        if loss < min_loss:
+            best_w, min_loss = w, loss
+    return best_w
 
 
-def flattest_direction(task: Task, at: Vec, start: Vec) -> Vec:
-    """Return the part of ``start`` (d,) along which the loss rises least around its minimiser ``at``, of length 1.
+def flattest_direction(task: Task, optimum: Vec, start: Vec) -> Vec:
+    """Return the unit vector along the part of ``start`` (d,) in which the loss rises least around ``optimum``.
 
-    It is a power iteration on the inverse Hessian, through proximal maps, or on I - H / L, through gradients.
+    The method is a power iteration on the inverse Hessian by proximal maps, or on I - H / L by gradients, for the
+    Hessian H and the smoothness L. For a task that offers neither, the result is ``start`` normalised.
     """
     if not isinstance(task, Proximable | Smooth):
-        return unit(start.astype(at.dtype))
-    reach = 0.01 * (1 + float(np.linalg.norm(at)))
-    v = unit(start.astype(at.dtype))
+        return unit(start.astype(optimum.dtype))
+    probe_length = 0.01 * (1 + float(np.linalg.norm(optimum)))
+    v = unit(start.astype(optimum.dtype))
     for _ in range(POWER_STEPS):
         if isinstance(task, Proximable):
-            v = task.prox(at + reach * v, 0.01 * _smoothness(task)) - at
+            v = task.prox(optimum + probe_length * v, 0.01 * _smoothness(task)) - optimum
         elif isinstance(task, Smooth):
-            v = v - (task.grad(at + reach * v) - task.grad(at)) / (reach * task.smoothness)
+            v = v - (task.grad(optimum + probe_length * v) - task.grad(optimum)) / (probe_length * task.smoothness)
         v = unit(v)
     return v
 

@@ -19,12 +19,12 @@ Which = Literal["latest", "first"]
 
 
 class First(NamedTuple):
-    """The first message of each target; all axes have length 0 before round 0."""
+    """The first message received from each target. All axes have length 0 before round 0."""
 
     messages: Block
-    """(k_out, f, d)"""
+    """(k_out, f, d) The first message of each target."""
     heard: Mask
-    """(k_out,) whether there has been one"""
+    """(k_out,) Whether a message has been received from each target."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,11 +56,11 @@ class Mirror(Rushing):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious, u = outbox.copy(), common_direction(view, outbox.shape[2])
-        kept = First(np.zeros_like(outbox), np.zeros(len(outbox), np.bool_))
+        echoes = First(np.zeros_like(outbox), np.zeros(len(outbox), np.bool_))
         if self.of == "first" and len(memory.heard):
-            kept = First(memory.messages.copy(), memory.heard.copy())
+            echoes = First(memory.messages.copy(), memory.heard.copy())
         for victim in victims(outbox, inbox, view):
-            if not kept.heard[victim.row]:
-                kept.messages[victim.row], kept.heard[victim.row] = victim.message, True
-            malicious[victim.row] = kept.messages[victim.row] + self.shift * victim.spread * u
-        return malicious, kept if self.of == "first" else ()
+            if not echoes.heard[victim.row]:
+                echoes.messages[victim.row], echoes.heard[victim.row] = victim.message, True
+            malicious[victim.row] = echoes.messages[victim.row] + self.shift * victim.spread * u
+        return malicious, echoes if self.of == "first" else ()

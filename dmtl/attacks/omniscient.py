@@ -1,4 +1,4 @@
-"""Omniscient attacks and their knowledge of the run, also where they are settings of other attacks."""
+"""Omniscient attacks and their knowledge of the run, including attacks that are nested in other attacks."""
 
 from __future__ import annotations
 
@@ -15,17 +15,20 @@ __all__ = ["Informed", "Knowledge", "Omniscient", "informed", "parts"]
 
 
 class Knowledge(NamedTuple):
-    """The whole run except its messages: an attacker receives only those of its neighbours, like every rank."""
+    """An attacker's knowledge of the whole run, except for the messages.
+
+    Like every rank, the attacker receives only the messages of its neighbours.
+    """
 
     rank: int
     """the attacker"""
     topology: Topology
     algorithm: Algorithm[Any]
     screen: Screen
-    """the screen of every honest rank"""
+    """The screen that every honest rank uses."""
     byzantine: tuple[int, ...]
     task: Callable[[int], Task]
-    """any rank's task, with its data"""
+    """A function from a rank to its task, including its data."""
 
 
 class Omniscient(Rushing):
@@ -36,17 +39,18 @@ class Omniscient(Rushing):
     knowledge: ClassVar[str] = "omniscient"
 
     def informed(self, known: Knowledge) -> Attack:
-        """Return the attack that has this knowledge."""
+        """Return this attack bound to the knowledge ``known``."""
         return Informed(self, known)
 
     def prepare(self, view: View, known: Knowledge) -> Any:
-        """Return what it computes before round 0, as arrays; ``()`` if nothing."""
+        """Return the arrays that the attack computes before round 0, or ``()`` if there are none."""
         return ()
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
-        """Return its messages (k_out, f, d). With ``known`` None it relies on the messages that it receives.
+        """Return the malicious messages (k_out, f, d).
 
-        Raises ConfigError if it cannot do without knowledge.
+        If ``known`` is None, the attack relies on the messages that it receives, or raises ConfigError if it cannot
+        work without knowledge of the run.
         """
         raise ConfigError(f"{type(self).__name__} needs the whole run. Use it in an experiment, not on a single node.")
 
@@ -70,12 +74,12 @@ class Informed(Rushing):
         return self.attack.attack(outbox, inbox, memory, view, self.known), memory
 
 
-def informed(attack: Attack, known: Knowledge) -> Attack:
-    """Return the attack in which every omniscient part has its knowledge."""
-    inner = {name: informed(part, known) for name, part in _inner(attack)}
-    has_changed = any(part is not getattr(attack, name) for name, part in inner.items())
-    whole: Attack = replace(cast(Any, attack), **inner) if has_changed else attack
-    return whole.informed(known) if isinstance(whole, Omniscient) else whole
+def informed(attack: Attack, knowledge: Knowledge) -> Attack:
+    """Return ``attack`` with ``knowledge`` bound to every omniscient attack in it, including nested ones."""
+    nested_attacks = {name: informed(part, knowledge) for name, part in _inner(attack)}
+    has_changed = any(part is not getattr(attack, name) for name, part in nested_attacks.items())
+    outer_attack: Attack = replace(cast(Any, attack), **nested_attacks) if has_changed else attack
+    return outer_attack.informed(knowledge) if isinstance(outer_attack, Omniscient) else outer_attack
 
 
 def parts(attack: Attack | None) -> Iterator[Attack]:
@@ -88,7 +92,7 @@ def parts(attack: Attack | None) -> Iterator[Attack]:
 
 
 def _inner(attack: Any) -> list[tuple[str, Attack]]:
-    """Return (name, value) of the settings that are attacks."""
+    """Return the name and the value of each setting of ``attack`` that is itself an attack."""
     if not is_dataclass(attack):
         return []
     settings = [(field.name, getattr(attack, field.name)) for field in fields(attack)]

@@ -60,7 +60,7 @@ class Push(Omniscient):
 
 
 def compute_push(task: Task, view: View) -> Vec:
-    """Return r v for a target."""
+    """Return the push (d,) for a target, along the flattest direction of its loss and as long as its fitted slopes."""
     fit = refit(task, task.start(view.plan()).astype(view.weights.dtype))
     v = flattest_direction(task, minimiser(task, fit.dtype), harmful_direction(task, fit, view))
     return float(np.linalg.norm(fit[: task.dim - task.intercepts])) * v

@@ -37,12 +37,12 @@ class SignFlip(Attack):
 
     @property
     def rushing(self) -> bool:
-        """With of=mean only."""
+        """Whether the attack needs the messages of this round, which it does only with of=mean."""
         return self.of == "mean"
 
     @property
     def knowledge(self) -> str:
-        """Its own state; with of=mean its neighbours' messages of this round."""
+        """The knowledge that the attack needs: its own state, or with of=mean this round's messages."""
         return "rushing" if self.rushing else "own"
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:

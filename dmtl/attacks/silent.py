@@ -1,4 +1,4 @@
-"""No message."""
+"""An attack that sends no message."""
 
 from __future__ import annotations
 

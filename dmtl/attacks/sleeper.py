@@ -53,5 +53,4 @@ class Sleeper(Wrapping):
         return (malicious if self._attacks(view.round) else outbox.copy()), memory
 
     def _attacks(self, round: int) -> bool:
-        """Return whether it attacks in that round."""
         return round >= self.t0 and (not self.on or (round - self.t0) % (self.on + self.off) < self.on)

@@ -44,19 +44,22 @@ class Spectral(Omniscient):
     def informed(self, known: Knowledge) -> Attack:
         mode = slowest_mode(known.topology, known.byzantine)
 
-        def coefficients(target: int, honest: tuple[int, ...]) -> Vec:
-            v, weight = mode.vector[list(honest)], known.topology.mixing.given(target, known.byzantine).sum()
-            strength = self.eps * mode.value * mode.vector[target] / weight if weight > 0 else 0.0
+        def compute_coefficients(target: int, honest_senders: tuple[int, ...]) -> Vec:
+            v, byzantine_weight = (
+                mode.vector[list(honest_senders)],
+                known.topology.mixing.given(target, known.byzantine).sum(),
+            )
+            strength = self.eps * mode.value * mode.vector[target] / byzantine_weight if byzantine_weight > 0 else 0.0
             return np.asarray(strength * (v - v.mean()))
 
-        return WeightedDifferences(coefficients)
+        return WeightedDifferences(compute_coefficients)
 
 
-@lru_cache(maxsize=1)  # all Byzantine ranks of a process ask for the same
+@lru_cache(maxsize=1)  # All Byzantine ranks of a process need the same mode.
 def slowest_mode(topology: Topology, byzantine: tuple[int, ...]) -> Mode:
-    """Return the slowest mode of the honest ranks; its vector (n,) is 0 on Byzantine ranks."""
-    vector, honest = np.zeros(topology.size), ~np.isin(np.arange(topology.size), byzantine)
-    if honest.sum() < 2:
+    """Return the Fiedler value and vector of the honest ranks' Laplacian. The vector (n,) is 0 on Byzantine ranks."""
+    vector, is_honest = np.zeros(topology.size), ~np.isin(np.arange(topology.size), byzantine)
+    if is_honest.sum() < 2:
         return Mode(0.0, vector)
-    value, vector[honest] = topology.mixing.laplacian(honest).slowest
+    value, vector[is_honest] = topology.mixing.laplacian(is_honest).slowest
     return Mode(value, vector)

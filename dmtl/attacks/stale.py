@@ -15,10 +15,10 @@ __all__ = ["Stale"]
 
 
 class Past(NamedTuple):
-    """Honest messages of earlier rounds."""
+    """The state of the attack, which holds the attacker's honest messages of earlier rounds."""
 
     messages: Block
-    """(m, k_out, f, d) those of the last m <= s rounds, the oldest first; all axes of length 0 before round 0"""
+    """(m, k_out, f, d) The messages of the last m <= s rounds, oldest first. All axes have length 0 before round 0."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,11 +43,11 @@ class Sybil(Rushing):
         check_factor("sybil", "sigma", self.sigma)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, honest, d = outbox.copy(), inbox.messages[honest_rows(inbox, view)], outbox.shape[2]
+        malicious, messages, d = outbox.copy(), inbox.messages[honest_rows(inbox, view)], outbox.shape[2]
         noise = self.sigma / max(d, 1) ** 0.5 * view.rng(Purpose.ATTACK).standard_normal(d)
         direction = common_direction(view, d) + noise
         for row, index in honest_targets(inbox, view):
             if self.victim in (None, view.targets[row]):
-                x = honest[index]
+                x = messages[index]
                 malicious[row] = x + self.scale * np.linalg.norm(x, axis=-1, keepdims=True) * direction
         return malicious, ()

@@ -33,9 +33,9 @@ class TwoFaced(Attack):
         check_factor("two-faced", "scale", self.scale)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        unit = view.plan().standard_normal(outbox.shape[1:])
-        unit /= np.linalg.norm(unit, axis=-1, keepdims=True)
+        direction = view.plan().standard_normal(outbox.shape[1:])
+        direction /= np.linalg.norm(direction, axis=-1, keepdims=True)
         side = np.array([1 - 2 * (target % 2) for target in view.targets]).reshape(-1, 1, 1)
         size = self.scale * np.linalg.norm(outbox, axis=-1, keepdims=True)
-        malicious: Block = (outbox + side * size * unit).astype(outbox.dtype)
+        malicious: Block = (outbox + side * size * direction).astype(outbox.dtype)
         return malicious, ()

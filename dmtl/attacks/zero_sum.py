@@ -27,7 +27,7 @@ class ZeroSum(Rushing):
     """
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, honest = outbox.copy(), honest_messages(inbox, view)
-        if len(honest):
-            malicious[:] = -honest.sum(axis=0) / count_colluders(view)
+        malicious, messages = outbox.copy(), honest_messages(inbox, view)
+        if len(messages):
+            malicious[:] = -messages.sum(axis=0) / count_colluders(view)
         return malicious, ()

@@ -1,4 +1,4 @@
-"""Screens: robust replacements of the weighted average, one file each."""
+"""Screens, which are robust aggregation rules that replace the weighted average. Each has its own file."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ COMPONENTS = {
         "w-msr": "w_msr:WMSR",
     },
 }
-"""kind -> command-line name -> module:class"""
+"""The location ``module:class`` of each component, by its kind and its name on the command line."""
 
 if TYPE_CHECKING:
     from dmtl.screens._anchored_median import AnchoredMedian as AnchoredMedian

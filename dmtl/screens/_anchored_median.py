@@ -1,4 +1,4 @@
-"""The median with a tie to the rank's first vector."""
+"""The coordinate-wise median, pulled towards the rank's own vector of the first round."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["AnchoredMedian"]
 
 
 class Memory(NamedTuple):
-    """What the screen keeps between rounds."""
+    """The state of the screen between rounds."""
 
     anchor: Vec
     """(d,) The rank's own vector of the first round."""
@@ -48,7 +48,7 @@ class AnchoredMedian(Screen):
             raise ConfigError(f"'anchored-median' has tie={self.tie}. It must be a weight from 0 to 1.")
 
     def capacity(self, neighbours: int) -> int:
-        """Return half of them, rounded down, or the only one."""
+        """Return half the number of neighbours, rounded down, or 1 if there is a single neighbour."""
         return 1 if neighbours == 1 else neighbours // 2
 
     def init(self, task: Task, view: View) -> Memory:

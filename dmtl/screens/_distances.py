@@ -1,4 +1,7 @@
-"""Distances from the local vector, and averages of near vectors: shared by screens that clip or drop the farthest."""
+"""Distances from the local vector and averages of nearby vectors, for screens that clip or drop the farthest.
+
+The array ``rows`` (1 + k, d) holds the local vector x, followed by the vectors x_j of the k neighbours.
+"""
 
 from __future__ import annotations
 
@@ -35,144 +38,159 @@ __all__ = [
 ]
 
 TILE = 16384
-"""columns worked on at a time, so that they stay in the cache"""
+"""The number of columns that are processed at a time, so that they stay in the cache."""
 _FAINT = 1e-290
-"""a squared length below this has lost digits to underflow"""
+"""A squared length below this value has lost digits to underflow."""
 _LIFT = 2.0**900
-"""factor that makes the squares of the shortest float64 vectors exact"""
+"""The scale factor that keeps the squares of the shortest float64 vectors from underflowing."""
 _EQUAL = 1e-9
-"""relative difference up to which distances and weights count as equal: rounding must not separate them"""
+"""The relative tolerance within which distances or weights count as equal, so that rounding cannot break a tie."""
 
 
 def tiles(d: int) -> Iterator[slice]:
-    """Cut ``d`` columns into runs that fit in the cache."""
+    """Return slices that split ``d`` columns into tiles that fit in the cache."""
     return (slice(start, min(start + TILE, d)) for start in range(0, d, TILE))
 
 
 def distances(rows: Mat) -> NDArray[np.float64]:
-    """Return the Euclidean distances (k,) of ``rows[1:]`` from ``rows[0]``, correct from subnormal numbers to 1e150."""
+    """Return the Euclidean distances (k,) of ``rows[1:]`` from ``rows[0]``.
+
+    They are accurate from subnormal numbers up to 1e150.
+    """
     return lengths(rows[1:], rows[0])
 
 
 def lengths(rows: Mat, centre: Vec) -> NDArray[np.float64]:
-    """Return the Euclidean distances (m,) of ``rows`` (m, d) from ``centre`` (d,), as correct as ``distances``.
+    """Return the Euclidean distances (m,) of ``rows`` (m, d) from ``centre`` (d,).
 
-    Differences of float32 are taken in float32, where they are correct to the last digit: this halves the time.
+    They are accurate from subnormal numbers up to 1e150. Float32 vectors are subtracted in float32, which is correct to
+    the last digit and halves the time.
     """
     squares = _squares(rows, centre, rows.dtype, 1.0)
     length = np.sqrt(squares)
-    faint, huge = squares < _FAINT, ~(squares < np.inf)
-    # These are measured once more in float64, scaled where the squares had underflowed.
-    for is_wrong, lift in ((faint, _LIFT), (huge, 1.0)) if on_any_node(faint | huge).any() else ():
-        for row in np.flatnonzero(on_any_node(is_wrong)):
+    has_underflow, has_overflow = squares < _FAINT, ~(squares < np.inf)
+    # Rows whose squares underflowed or overflowed are measured again in float64, scaled up after an underflow.
+    for is_inaccurate, scale in (
+        ((has_underflow, _LIFT), (has_overflow, 1.0)) if on_any_node(has_underflow | has_overflow).any() else ()
+    ):
+        for row in np.flatnonzero(on_any_node(is_inaccurate)):
             with np.errstate(over="ignore"):
-                again = np.sqrt(_squares(rows[row : row + 1], centre, np.dtype(np.float64), lift)[0]) / lift
-            length[row] = choose(is_wrong[row], again, length[row])
+                exact_length = np.sqrt(_squares(rows[row : row + 1], centre, np.dtype(np.float64), scale)[0]) / scale
+            length[row] = choose(is_inaccurate[row], exact_length, length[row])
     return length
 
 
-def _squares(rows: Mat, centre: Vec, dtype: np.dtype[Any], lift: float) -> NDArray[np.float64]:
-    """Return the squared lengths of ``lift`` times the differences, taken in ``dtype`` and summed in float64."""
-    if lift == 1.0 and dtype == rows.dtype == centre.dtype and compiled.adds(rows):
+def _squares(rows: Mat, centre: Vec, dtype: np.dtype[Any], scale: float) -> NDArray[np.float64]:
+    """Return the squared norms (m,) of ``scale * (rows - centre)``, subtracted in ``dtype`` and summed in float64."""
+    if scale == 1.0 and dtype == rows.dtype == centre.dtype and compiled.adds(rows):
         return compiled.squared_lengths(rows, centre)
     total = np.zeros(len(rows), like=rows)
     for start in range(0, rows.shape[1], TILE):
         tile = slice(start, start + TILE)
         with np.errstate(over="ignore"):
-            part = np.subtract(rows[:, tile], centre[tile], dtype=dtype).astype(np.float64, copy=False)
-        if lift != 1.0:
-            part *= lift
-        total += np.vecdot(part, part)
+            differences = np.subtract(rows[:, tile], centre[tile], dtype=dtype).astype(np.float64, copy=False)
+        if scale != 1.0:
+            differences *= scale
+        total += np.vecdot(differences, differences)
     return total
 
 
 def clip_shares(distance: NDArray[np.float64], tau: float) -> NDArray[np.float64]:
-    """Return min(1, tau / d_j), (k,): the share of each difference that clipping at ``tau`` keeps."""
-    far = distance > tau
-    return np.where(far, tau / np.where(far, distance, 1.0), 1.0)
+    """Return the share min(1, tau / d_j), of shape (k,), that clipping at ``tau`` keeps of each distance d_j."""
+    is_far = distance > tau
+    return np.where(is_far, tau / np.where(is_far, distance, 1.0), 1.0)
 
 
 def neighbour_weight(weights: Vec) -> float:
-    """Return the total weight of the neighbours, given ``weights`` (1 + k,)."""
+    """Return the total weight of the neighbours. The first of ``weights`` (1 + k,) is the local one."""
     return number(weights[1:].sum())
 
 
 def budget_weight(weights: Vec, b: int) -> float:
-    """Return B, b times the largest of the neighbours' ``weights`` (k,): no b neighbours weigh more."""
+    """Return b times the largest of the neighbours' ``weights`` (k,), a bound B on the weight of any b of them."""
     return b * number(weights.max(initial=0.0))
 
 
-def without_farthest(distance: NDArray[np.float64], weights: Vec, drop: float) -> NDArray[np.float64]:
-    """Return the share (k,) of each neighbour that is kept when the farthest of total weight ``drop`` are left out.
+def without_farthest(distance: NDArray[np.float64], weights: Vec, dropped_weight: float) -> NDArray[np.float64]:
+    """Return the share (k,) of each neighbour that is kept after dropping the farthest of total weight
+    ``dropped_weight``.
 
-    The neighbour at the border is kept in part; neighbours at the same distance as it have equal shares.
+    The neighbour at the cut-off is kept in part, and all neighbours at the same distance as that one get equal shares.
     """
-    if drop == 0 or not len(weights):
+    if dropped_weight == 0 or not len(weights):
         return np.ones(len(weights))
     order = distance.argsort(kind="stable")
-    nearest, within = distance[order], weights[order].cumsum(dtype=np.float64)
-    left = number(within[-1]) - drop
-    if left <= _EQUAL * drop:
+    sorted_distances, cumulative_weights = distance[order], weights[order].cumsum(dtype=np.float64)
+    remaining_weight = number(cumulative_weights[-1]) - dropped_weight
+    if remaining_weight <= _EQUAL * dropped_weight:
         return np.zeros(len(weights))
-    border = nearest[np.count_nonzero(within < left * (1 - _EQUAL))]
-    nearer, reached = distance < border * (1 - _EQUAL), distance <= border * (1 + _EQUAL)
-    before = np.concatenate(([0.0], within))
-    inside = before[np.count_nonzero(nearer)]
-    with np.errstate(divide="ignore", invalid="ignore"):  # A local vector of NaN, which the node then reports.
-        rest = (left - inside) / (before[np.count_nonzero(reached)] - inside)
-    return np.where(nearer, 1.0, reached * np.where(rest > 1 - _EQUAL, 1.0, rest))
+    cutoff = sorted_distances[np.count_nonzero(cumulative_weights < remaining_weight * (1 - _EQUAL))]
+    is_nearer, is_within_cutoff = distance < cutoff * (1 - _EQUAL), distance <= cutoff * (1 + _EQUAL)
+    prefix_weights = np.concatenate(([0.0], cumulative_weights))
+    inner_weight = prefix_weights[np.count_nonzero(is_nearer)]
+    with np.errstate(divide="ignore", invalid="ignore"):  # The local vector may be NaN, which the node then reports.
+        cutoff_share = (remaining_weight - inner_weight) / (
+            prefix_weights[np.count_nonzero(is_within_cutoff)] - inner_weight
+        )
+    return np.where(is_nearer, 1.0, is_within_cutoff * np.where(cutoff_share > 1 - _EQUAL, 1.0, cutoff_share))
 
 
 def radius(distance: NDArray[np.float64], weights: NDArray[np.float64], delta: float) -> float:
-    """Return sqrt((1 / delta) sum_j w_j d_j^2), He, Karimireddy and Jaggi's clipping radius; infinity for delta = 0."""
+    """Return He, Karimireddy and Jaggi's radius sqrt((1 / delta) sum_j w_j d_j^2), or infinity for delta = 0."""
     if delta == 0:
         return np.inf
-    weighed = weights > 0
-    longest = distance[weighed].max(initial=0.0)
-    if longest == 0:
+    has_weight = weights > 0
+    max_distance = distance[has_weight].max(initial=0.0)
+    if max_distance == 0:
         return 0.0
-    # relative to the longest distance, so that no square overflows or underflows
-    return number(longest * np.sqrt(np.sum(weights[weighed] * (distance[weighed] / longest) ** 2) / delta))
+    # Distances are divided by the longest one, so that no square overflows or underflows.
+    return number(
+        max_distance * np.sqrt(np.sum(weights[has_weight] * (distance[has_weight] / max_distance) ** 2) / delta)
+    )
 
 
 def least_weight(weights: Vec, count: int) -> float:
-    """Return the least total weight of so many neighbours, given ``weights`` (1 + k,)."""
+    """Return the sum of the ``count`` smallest neighbours' weights. ``weights`` (1 + k,) has the local one first."""
     return float(np.sort(weights[1:])[:count].sum())
 
 
 def clipping_reach(weights: Vec, byzantine: int, delta: float) -> float:
-    """Return the factor of ``Screen.bound`` for clipping at tau^2 <= (1 / delta) sum of w_j d_j^2 over the honest.
+    """Return the factor of ``Screen.bound`` for clipping at an adaptive radius tau.
 
-    ``weights`` (1 + k,); any ``byzantine`` of the neighbours may be malicious.
+    The radius must satisfy tau^2 <= (1 / delta) sum_j w_j d_j^2, summed over the honest neighbours. ``weights`` (1 +
+    k,) has the local weight first, and ``byzantine`` is the number of malicious neighbours, which may be any of the k.
     """
     total = neighbour_weight(weights)
     if not byzantine:
-        return total  # clipping only shortens
+        return total  # Clipping can only shorten a difference.
     return total * sqrt((total - least_weight(weights, byzantine)) / delta)
 
 
 def clipped_average(rows: Mat, weights: Vec, share: NDArray[np.float64]) -> Mixed:
-    """Return x + sum_j w_j s_j (x_j - x) for the shares s (k,).
+    """Return x + sum_j w_j s_j (x_j - x), where ``share`` (k,) holds the share s_j kept of each difference.
 
-    One product with all rows: s = 1 gives the plain average bit for bit, and s = 0 gives x.
+    It is computed as one product with all rows, so s = 1 gives exactly the plain average, and s = 0 gives exactly x.
     """
-    used = weights[1:] * share
-    local = weights[0] + np.sum(weights[1:] - used)
-    return combined(rows, np.concatenate(([local], used)), share)
+    effective_weights = weights[1:] * share
+    local_weight = weights[0] + np.sum(weights[1:] - effective_weights)
+    return combined(rows, np.concatenate(([local_weight], effective_weights)), share)
 
 
 def clipped_rows(rows: Mat, distance: NDArray[np.float64], tau: float) -> Mat:
-    """Return the vectors (1 + k, d) pulled into the ball of radius ``tau`` around the local one."""
-    share, pulled = clip_shares(distance, tau), writable(rows)
+    """Return the rows (1 + k, d) projected onto the ball of radius ``tau`` around the local vector."""
+    share, projections = clip_shares(distance, tau), writable(rows)
     for row in np.flatnonzero(share < 1):
         for tile in tiles(rows.shape[1]):
-            own = rows[0, tile]
-            pulled[1 + row, tile] = own + share[row].astype(rows.dtype) * (rows[1 + row, tile] - own)
-    return pulled
+            local_tile = rows[0, tile]
+            projections[1 + row, tile] = local_tile + share[row].astype(rows.dtype) * (rows[1 + row, tile] - local_tile)
+    return projections
 
 
 def kept_mean(rows: Mat, weights: Vec, share: NDArray[np.float64]) -> Mixed:
-    """Return (w_0 x + sum_j w_j s_j x_j) / (w_0 + sum_j w_j s_j); for s = 1 and s = 0 that is ``clipped_average``."""
+    """Return the weighted mean (w_0 x + sum_j w_j s_j x_j) / (w_0 + sum_j w_j s_j) for the shares s (k,).
+
+    If all shares are 1 or all are 0, it equals the result of ``average_clipped_rows``.
+    """
     if np.all(share == 1) or not share.any():
         return clipped_average(rows, weights, share)
     factors = np.concatenate((weights[:1], weights[1:] * share))
@@ -180,13 +198,14 @@ def kept_mean(rows: Mat, weights: Vec, share: NDArray[np.float64]) -> Mixed:
 
 
 def combined(rows: Mat, factors: Vec, share: NDArray[np.float64]) -> Mixed:
-    """Return ``factors`` (1 + k,) times ``rows``, or a copy of the local vector where all shares (k,) are 0.
+    """Return a screen's output with the value ``factors @ rows``, or the local vector if all shares are 0.
 
-    A neighbour with a share below 1 has the status FAR.
+    ``factors`` has shape (1 + k,). ``share`` (k,) becomes the trust, and a neighbour with a share below 1 gets the
+    status FAR.
     """
-    uses_any = share.any()
-    if on_any_node(uses_any):
-        value = choose(uses_any, weighted_sum(factors.astype(rows.dtype), rows, output_buffer(rows))[0], rows[0])
+    has_any_share = share.any()
+    if on_any_node(has_any_share):
+        value = choose(has_any_share, weighted_sum(factors.astype(rows.dtype), rows, output_buffer(rows))[0], rows[0])
     else:
         value = take_row(rows)
     return Mixed(value, share, (), codes(share, Status.FAR))

@@ -1,4 +1,4 @@
-"""Repeated removal of the vector farthest from the mean: shared by FABA and IOS."""
+"""Repeated removal of the vector farthest from the mean, which FABA and IOS share."""
 
 from __future__ import annotations
 
@@ -11,26 +11,29 @@ __all__ = ["removal_reach", "without_outliers"]
 
 
 def without_outliers(
-    distances: NDArray[np.float64], weights: NDArray[np.float64], f: int, first: int = 0
+    squared_distances: NDArray[np.float64], weights: NDArray[np.float64], f: int, first: int = 0
 ) -> NDArray[np.float64]:
-    """Return the shares (m,) that remain after f removals of the row farthest from the weighted mean of the rest.
+    """Return the share (m,) of each row that is left after removing the farthest row f times.
 
-    Takes squared distances (m, m) and ``weights`` (m,), not all zero. Rows before ``first`` are never removed. Rows at
-    the same distance lose equal shares of themselves, together one row.
+    Each removal takes the row farthest from the weighted mean of the remaining rows. ``squared_distances`` has shape
+    (m, m), and ``weights`` (m,) must not all be zero. Rows before the index ``first`` are never removed. Rows that tie
+    lose equal fractions of their shares, which add up to one row.
     """
     share = np.ones(len(weights))
-    remaining = float(f)
-    while remaining > 0:
+    removals_left = float(f)
+    while removals_left > 0:
         p = weights * share / (weights @ share)
-        far = np.where(share > 0, distances @ p - p @ distances @ p / 2, -np.inf)[first:]
-        farthest = first + np.flatnonzero(far >= far.max() - SLACK * abs(far.max()))
-        there = share[farthest].sum()
-        gone = min(remaining, 1.0, there)
-        share[farthest] *= 1 - gone / there
-        remaining = remaining - gone if gone < remaining - SLACK else 0.0
+        squares_from_mean = np.where(share > 0, squared_distances @ p - p @ squared_distances @ p / 2, -np.inf)[first:]
+        farthest_rows = first + np.flatnonzero(
+            squares_from_mean >= squares_from_mean.max() - SLACK * abs(squares_from_mean.max())
+        )
+        available_share = share[farthest_rows].sum()
+        removed_share = min(removals_left, 1.0, available_share)
+        share[farthest_rows] *= 1 - removed_share / available_share
+        removals_left = removals_left - removed_share if removed_share < removals_left - SLACK else 0.0
     return share
 
 
 def removal_reach(m: int, f: int) -> float:
-    """Return 1 + 2 f m / ((m - f)(m - 2f)), the factor of ``Screen.bound`` for m vectors; the proof is in ``faba``."""
+    """Return the factor of ``Screen.bound`` for f removals from m vectors. The proof is in ``faba``."""
     return 1 + 2 * f * m / ((m - f) * (m - 2 * f))

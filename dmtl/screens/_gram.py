@@ -1,8 +1,8 @@
-"""Pairwise squared distances that keep their digits, ties, and means of chosen rows: shared by the screens that choose.
+"""Accurate pairwise squared distances, tie-breaking and means of selected rows, for screens that select vectors.
 
-All sums are in float64, whatever the type of the rows: sums of products in float32 keep six digits at best, and the
-lost ones would decide between neighbours with nearly equal scores. Converting a tile costs less than multiplying it,
-and memory is read in float32 all the same.
+All sums are in float64, whatever the type of the rows. Sums of products in float32 keep six digits at best, and the
+lost digits would decide between neighbours with nearly equal scores. Converting a tile costs less than multiplying it,
+and memory is still read in float32.
 """
 
 from __future__ import annotations
@@ -21,107 +21,127 @@ from dmtl.screens._status import codes
 __all__ = ["SLACK", "combined", "gram", "mean_of", "smallest", "squares"]
 
 SLACK = 1e-9
-"""relative difference up to which two squared distances, or sums of such, count as equal: rounding leaves far less"""
+"""The relative tolerance within which squared distances or their sums tie. Rounding errors are far smaller."""
 _FAINT = 1e-5
-"""share of the norms below which a difference of two of them has lost too many digits"""
+"""A squared distance below this fraction of the two squared norms has lost too many digits to cancellation."""
 _PROBE = 1024
-"""columns that show whether rows have to be centred, which costs half as much as the product"""
+"""The number of columns sampled to decide whether to centre the rows, which costs half as much as the product."""
 _SMALL = 10**6
-"""multiplications up to which BLAS does not copy its factors, which costs more than a few rows gain"""
+"""The number of multiplications up to which BLAS does not copy its operands. For a few rows a copy does not pay."""
 _BLOCK = 4
-"""rows multiplied at a time with all rows up to them, so that most of the upper triangle is never computed"""
+"""The number of rows in a block, which is multiplied only with the rows up to it to skip most of the upper triangle."""
 
 
-def gram(rows: Mat, which: NDArray[np.intp] | None = None, plain: bool = False) -> NDArray[np.float64]:
-    """Return the inner products (n, n) of the differences from the first row, for all rows or those in ``which``.
+def gram(rows: Mat, indices: NDArray[np.intp] | None = None, plain: bool = False) -> NDArray[np.float64]:
+    """Return the Gram matrix (n, n) of the rows' differences from the first row.
 
-    ``plain``: of the rows themselves. An entry depends only on its own two rows and the first one, so a huge vector
-    among the others costs it no digit.
+    If ``indices`` is given, only the rows with these indices are used. With ``plain`` the first row is not subtracted.
+    An entry depends only on its own two rows and on the first row, so a huge vector among the other rows costs it no
+    accuracy.
     """
-    if which is None and not plain and compiled.adds(rows, pairs=True):
+    if indices is None and not plain and compiled.adds(rows, pairs=True):
         return compiled.products(rows)
-    n = len(rows) if which is None else len(which)
-    run = min(max(_SMALL // (_BLOCK * n), 1), 2 * TILE)
-    width = run * max(TILE // run, 1)
+    n = len(rows) if indices is None else len(indices)
+    chunk_width = min(max(_SMALL // (_BLOCK * n), 1), 2 * TILE)
+    width = chunk_width * max(TILE // chunk_width, 1)
     total, scratch = np.zeros((n, n), like=rows), np.empty((n, min(rows.shape[1], width)), like=rows)
     for start in range(0, rows.shape[1], width):
         tile = rows[:, start : start + width]
-        part = _widen(tile if which is None else tile[which], scratch, plain)
-        total[0, 0] += part[0] @ part[0]
+        float64_tile = _widen(tile if indices is None else tile[indices], scratch, plain)
+        total[0, 0] += float64_tile[0] @ float64_tile[0]
         for low in range(1, n, _BLOCK):
             high = min(low + _BLOCK, n)
-            for at in range(0, part.shape[1], run):
-                total[low:high, :high] += part[low:high, at : at + run] @ part[:high, at : at + run].T
-    symmetric: NDArray[np.float64] = np.tril(total) + np.tril(total, -1).T
-    return symmetric
+            for offset in range(0, float64_tile.shape[1], chunk_width):
+                total[low:high, :high] += (
+                    float64_tile[low:high, offset : offset + chunk_width]
+                    @ float64_tile[:high, offset : offset + chunk_width].T
+                )
+    gram_matrix: NDArray[np.float64] = np.tril(total) + np.tril(total, -1).T
+    return gram_matrix
 
 
-def _widen(tile: Mat, scratch: NDArray[np.float64], plain: bool) -> NDArray[np.float64]:
-    """Return a tile in float64, minus its first row unless ``plain``."""
-    if tile.dtype == np.float64 and plain:
+def _widen(tile: Mat, scratch: NDArray[np.float64], is_uncentred: bool) -> NDArray[np.float64]:
+    """Return a tile in float64, with its first row subtracted unless ``is_uncentred``. ``scratch`` is the work space."""
+    if tile.dtype == np.float64 and is_uncentred:
         return tile.astype(np.float64, copy=False)
-    part = scratch[:, : tile.shape[1]]
+    float64_tile = scratch[:, : tile.shape[1]]
     if tile.dtype == np.float64:
-        np.subtract(tile, tile[0], out=part)
-        return part
-    part[...] = tile  # converting first is faster than a subtraction that converts
-    if not plain:
-        part -= part[0].copy()
-    return part
+        np.subtract(tile, tile[0], out=float64_tile)
+        return float64_tile
+    float64_tile[...] = tile  # Converting first is faster than a subtraction that converts.
+    if not is_uncentred:
+        float64_tile -= float64_tile[0].copy()
+    return float64_tile
 
 
 def squares(rows: Mat) -> NDArray[np.float64]:
-    """Return the squared distances (m, m) between all rows, each correct to nine digits, wherever the other rows are.
+    """Return the squared distances (m, m) between all rows, each accurate to nine digits whatever the other rows are.
 
-    |x_i - x_j|^2 = |z_i|^2 + |z_j|^2 - 2 z_i z_j takes one product for all pairs: of z_i = x_i where the first columns
-    show that no pair loses digits, else of z_i = x_i - x_0. Rows much nearer to each other than to x_0 still lose
-    digits, for example equal malicious messages, or neighbours that agree far from the local vector. Their products are
-    taken once more, of differences from one of them. Differences below 1e-150 count as 0.
+    The identity |x_i - x_j|^2 = |z_i|^2 + |z_j|^2 - 2 z_i z_j needs one matrix product for all pairs. It is applied to
+    z_i = x_i if the first columns show that no pair suffers cancellation, and otherwise to z_i = x_i - x_0. Rows that
+    are much nearer to each other than to x_0 still lose digits, for example equal malicious messages, or neighbours
+    that agree far from the local vector. Their products are computed again, centred on one of these rows. Differences
+    below 1e-150 count as 0.
     """
     probe = rows[:, :_PROBE]
-    costly = probe.shape != rows.shape and not compiled.adds(rows, pairs=True)  # a compiled loop centres for nothing
-    plain = costly and not _squares_of(gram(probe, plain=True))[1].any()
-    squared, faint = _squares_of(gram(rows, plain=plain))
-    while faint.any():
-        centre = int(np.argmax(np.count_nonzero(faint, axis=1)))
-        which = np.concatenate(([centre], np.flatnonzero(faint[centre])))
-        block = np.ix_(which, which)
-        again, still = _squares_of(gram(rows, which))
-        squared[block] = np.where(faint[block], again, squared[block])
-        still[0] = still[:, 0] = False  # a distance from the centre itself loses nothing
-        faint[block] &= still
-    return squared
+    is_centring_costly = probe.shape != rows.shape and not compiled.adds(
+        rows, pairs=True
+    )  # Compiled loops centre for free.
+    is_uncentred = is_centring_costly and not _squares_of(gram(probe, plain=True))[1].any()
+    squared_distances, is_inaccurate = _squares_of(gram(rows, plain=is_uncentred))
+    while is_inaccurate.any():
+        centre = int(np.argmax(np.count_nonzero(is_inaccurate, axis=1)))
+        indices = np.concatenate(([centre], np.flatnonzero(is_inaccurate[centre])))
+        block = np.ix_(indices, indices)
+        block_squares, is_still_inaccurate = _squares_of(gram(rows, indices))
+        squared_distances[block] = np.where(is_inaccurate[block], block_squares, squared_distances[block])
+        is_still_inaccurate[0] = is_still_inaccurate[:, 0] = (
+            False  # A distance from the centre itself suffers no cancellation.
+        )
+        is_inaccurate[block] &= is_still_inaccurate
+    return squared_distances
 
 
-def _squares_of(product: NDArray[np.float64]) -> tuple[NDArray[np.float64], NDArray[np.bool_]]:
-    """Return the squared distances (n, n) for inner products, and which of them have lost too many digits."""
-    norms = np.diagonal(product)
-    longest = norms[:, None] + norms
-    squared = np.maximum(longest - 2 * product, 0.0)
-    np.fill_diagonal(squared, 0.0)
-    faint = squared < _FAINT * longest
-    np.fill_diagonal(faint, False)
-    return squared, faint
+def _squares_of(gram_matrix: NDArray[np.float64]) -> tuple[NDArray[np.float64], NDArray[np.bool_]]:
+    """Return the squared distances (n, n) for a Gram matrix, and a mask of the entries that lost too many digits."""
+    squared_norms = np.diagonal(gram_matrix)
+    norm_sums = squared_norms[:, None] + squared_norms
+    squared_distances = np.maximum(norm_sums - 2 * gram_matrix, 0.0)
+    np.fill_diagonal(squared_distances, 0.0)
+    is_inaccurate = squared_distances < _FAINT * norm_sums
+    np.fill_diagonal(is_inaccurate, False)
+    return squared_distances, is_inaccurate
 
 
 def smallest(scores: NDArray[np.float64], count: int) -> NDArray[np.float64]:
-    """Return 1 for the ``count`` smallest along the last axis and 0 for the rest; ties share the last places evenly."""
-    limit = np.sort(scores, axis=-1)[..., count - 1 : count]
-    inside = scores < limit * (1 - SLACK)
-    at = ~inside & (scores <= limit * (1 + SLACK))
-    remaining = count - inside.sum(axis=-1, keepdims=True)
-    shares: NDArray[np.float64] = inside + at * (remaining / at.sum(axis=-1, keepdims=True))
+    """Return shares that are 1 for the ``count`` smallest scores along the last axis, and 0 for the others.
+
+    Scores that tie at the cut-off get equal fractions, so that the shares sum to ``count``.
+    """
+    cutoff = np.sort(scores, axis=-1)[..., count - 1 : count]
+    is_below_cutoff = scores < cutoff * (1 - SLACK)
+    is_at_cutoff = ~is_below_cutoff & (scores <= cutoff * (1 + SLACK))
+    open_slots = count - is_below_cutoff.sum(axis=-1, keepdims=True)
+    shares: NDArray[np.float64] = is_below_cutoff + is_at_cutoff * (
+        open_slots / is_at_cutoff.sum(axis=-1, keepdims=True)
+    )
     return shares
 
 
 def mean_of(rows: Mat, shares: NDArray[np.float64], status: Status = Status.UNCHOSEN) -> Mixed:
-    """Return the mean of ``rows`` (1 + k, d) by their shares (1 + k,), with ``status`` for a share below 1."""
+    """Return a screen's output whose value is the mean of ``rows`` (1 + k, d), weighted by ``shares`` (1 + k,).
+
+    The neighbours' shares become the trust, and a neighbour with a share below 1 gets ``status``.
+    """
     return Mixed(combined(rows, shares / shares.sum()), shares[1:], (), codes(shares[1:], status))
 
 
 def combined(rows: Mat, factors: NDArray[np.float64]) -> Vec:
-    """Return ``factors`` (m,), which sum to one, times ``rows`` (m, d); a single row is copied bit for bit."""
-    used = np.flatnonzero(factors)
-    if len(used) == 1:
-        return take_row(rows, used[0])
+    """Return the mean (d,) of ``rows`` (m, d) under the weights ``factors`` (m,), which sum to one.
+
+    If only one factor is nonzero, the result is a bitwise copy of its row.
+    """
+    nonzero_indices = np.flatnonzero(factors)
+    if len(nonzero_indices) == 1:
+        return take_row(rows, nonzero_indices[0])
     return weighted_sum(factors.astype(rows.dtype), rows, output_buffer(rows))[0]

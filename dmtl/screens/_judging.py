@@ -1,4 +1,4 @@
-"""Losses of received models on local data: shared by the screens that judge neighbours by them."""
+"""Losses of received models on local data, for screens that judge neighbours by these losses."""
 
 from __future__ import annotations
 
@@ -14,19 +14,24 @@ from dmtl.screens._distances import clip_shares, distances
 __all__ = ["Judge", "gains", "losses", "lower_mean", "places"]
 
 _BLOCK = 1 << 20
-"""parameters of all models that are judged in one call"""
+"""The total number of parameters of the models that are evaluated in one call."""
 
 Judge = Callable[[Mat], Mat]
-"""models (m, d) -> their losses (m, h) on some rows"""
+"""A function from models (m, d) to their losses (m, h) on each of h data rows."""
 
 
 def losses(rows: Mat, task: Task, view: View, held_out: bool) -> NDArray[np.float64]:
-    """Return the mean losses (m,) of ``rows`` (m, d) on held-out rows, or on this round's training rows; never NaN."""
+    """Return the mean loss (m,) of each model in ``rows`` (m, d), with infinity in place of NaN.
+
+    The loss is taken on the held-out data if ``held_out`` is true, and otherwise on this round's training batch.
+    """
     mean_losses: NDArray[np.float64]
-    with np.errstate(all="ignore"):  # a malicious model may overflow
+    with np.errstate(all="ignore"):  # A malicious model may overflow.
         if held_out:
-            each = task.held_out_losses(rows)
-            mean_losses = each.mean(axis=1, dtype=np.float64) if each.size else np.full(len(rows), np.inf)
+            sample_losses = task.held_out_losses(rows)
+            mean_losses = (
+                sample_losses.mean(axis=1, dtype=np.float64) if sample_losses.size else np.full(len(rows), np.inf)
+            )
         else:
             mean_losses = np.array([task.loss(row, view.batch()) for row in rows], np.float64, like=rows)
     mean_losses[np.isnan(mean_losses)] = np.inf
@@ -34,39 +39,39 @@ def losses(rows: Mat, task: Task, view: View, held_out: bool) -> NDArray[np.floa
 
 
 def gains(
-    centre: Vec, rows: Mat, which: NDArray[np.int64], radius: float, block: slice, judge: Judge
+    centre: Vec, rows: Mat, indices: NDArray[np.int64], radius: float, block: slice, evaluate_losses: Judge
 ) -> tuple[Mat, float]:
-    """Return by how much half a step from ``centre`` towards each of ``rows[which]`` lowers each loss, (m, h).
+    """Return the decrease (m, h) of each of h losses after half a step from ``centre`` towards each selected row.
 
-    The step is clipped at ``radius`` and changes only the parameters in ``block``. Also returns the mean loss at the
-    centre.
+    The m selected rows are ``rows[which]``. The full step is clipped at ``radius`` and changes only the parameters in
+    ``block``. The second result is the mean loss at the centre.
     """
-    together, blocks = max(1, _BLOCK // len(centre)), []
-    for start in range(0, max(1, len(which)), together):
-        some = which[start : start + together]
-        models = np.repeat(centre[None], 1 + len(some), axis=0)
-        models[1:, block] = rows[some, block]
-        half = clip_shares(distances(models), radius) / 2
-        models[1:] = centre + half[:, None].astype(centre.dtype) * (models[1:] - centre)
-        loss = judge(models)
-        blocks.append(loss[0] - loss[1:])
-    return np.concatenate(blocks), number(loss[0].mean()) if loss.size else 0.0
+    batch_size, gain_batches = max(1, _BLOCK // len(centre)), []
+    for start in range(0, max(1, len(indices)), batch_size):
+        batch_indices = indices[start : start + batch_size]
+        models = np.repeat(centre[None], 1 + len(batch_indices), axis=0)
+        models[1:, block] = rows[batch_indices, block]
+        step_shares = clip_shares(distances(models), radius) / 2
+        models[1:] = centre + step_shares[:, None].astype(centre.dtype) * (models[1:] - centre)
+        loss = evaluate_losses(models)
+        gain_batches.append(loss[0] - loss[1:])
+    return np.concatenate(gain_batches), number(loss[0].mean()) if loss.size else 0.0
 
 
-def lower_mean(gain: Mat, errors: float) -> NDArray[np.float64]:
-    """Return the means (m,) of the rows of ``gain`` (m, h), minus ``errors`` standard errors each; NaN for h = 1."""
+def lower_mean(gain: Mat, standard_errors: float) -> NDArray[np.float64]:
+    """Return the mean (m,) of each row of ``gain`` (m, h) minus ``standard_errors`` standard errors, or NaN for h = 1."""
     count = gain.shape[1]
     mean = gain.mean(axis=1)
     with np.errstate(all="ignore"):
-        square = np.square(gain - mean[:, None]).sum(axis=1) / np.float64(count - 1)
-    lower: NDArray[np.float64] = mean - errors * np.sqrt(square / count)
-    return lower
+        variance = np.square(gain - mean[:, None]).sum(axis=1) / np.float64(count - 1)
+    lower_bounds: NDArray[np.float64] = mean - standard_errors * np.sqrt(variance / count)
+    return lower_bounds
 
 
-def places(known: NDArray[np.int64], view: View) -> NDArray[np.int64]:
-    """Return the places (k,) of this round's senders in a memory for the neighbours ``known``, ascending ranks."""
+def places(neighbour_ranks: NDArray[np.int64], view: View) -> NDArray[np.int64]:
+    """Return the index (k,) of each of this round's senders in ``neighbour_ranks``, which is in ascending order."""
     if count_nodes(view.weights):
         sources = np.array(view.sources, np.int64, like=view.weights)
-        indices: NDArray[np.int64] = (known < sources[:, None]).sum(axis=1)
+        indices: NDArray[np.int64] = (neighbour_ranks < sources[:, None]).sum(axis=1)
         return indices
-    return np.searchsorted(known, np.asarray(view.sources, np.int64))
+    return np.searchsorted(neighbour_ranks, np.asarray(view.sources, np.int64))

@@ -1,4 +1,4 @@
-"""The mean of the values nearest to a centre, column by column: shared by mean-around-median and Phocas."""
+"""The mean of the values nearest to a centre in each column, which mean-around-median and Phocas share."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ __all__ = ["mean_of_nearest"]
 
 
 class _Tile(NamedTuple):
-    """Work space for one tile of t columns, each (t,), used again for the next tile."""
+    """The work space for one tile of t columns. Each array has shape (t,) and is reused for the next tile."""
 
     centre: Vec
-    """the median or the trimmed mean"""
+    """The median or the trimmed mean."""
     faint: Vec
-    """bound on its rounding error"""
+    """A bound on the rounding error of the centre."""
     radius: Vec
-    """distance of the farthest value that was taken"""
+    """The distance from the centre of the farthest selected value."""
     total: Vec
-    """sum of all values that were taken"""
+    """The sum of all selected values."""
     below: Vec
     above: Vec
     step: Vec
@@ -34,54 +34,58 @@ class _Tile(NamedTuple):
 def mean_of_nearest(rows: Mat, f: int, around_median: bool) -> Mixed:
     """Return the mean of the m - f values nearest to the centre of each column of ``rows`` (m, d), m > 2f.
 
-    The centre is the median, or else the mean without the ``f`` largest and the ``f`` smallest values. Where two values
-    are at the same distance, up to rounding, and one place is left, each counts by half.
+    The centre is the median, or else the mean without the ``f`` largest and the ``f`` smallest values. If two values
+    are equally far from it, up to rounding, and only one can be kept, each counts by half.
     """
     m, width = len(rows), tile_width(rows)
-    size, rounding = m - f, (m + 4) * float(np.finfo(rows.dtype).eps)
+    kept_count, tolerance = m - f, (m + 4) * float(np.finfo(rows.dtype).eps)
     value, tally = np.empty_like(rows[0]), Tally(rows)
-    spare, clear = np.empty((7, width), rows.dtype), np.empty(width, np.bool_)
-    median = ((m - 1) // 2, m // 2) if around_median else ()
-    ranks = (f, size - 1, *range(f), *range(size, m), *median)
-    for columns, (low, high, *lines, total) in ordered_tiles(rows, ranks, range(f, size)):
-        tile = _Tile._make([*spare[:, : len(total)], clear[: len(total)]])
+    scratch, is_untied = np.empty((7, width), rows.dtype), np.empty(width, np.bool_)
+    median_positions = ((m - 1) // 2, m // 2) if around_median else ()
+    positions = (f, kept_count - 1, *range(f), *range(kept_count, m), *median_positions)
+    for columns, (low, high, *statistics, total) in ordered_tiles(rows, positions, range(f, kept_count)):
+        tile = _Tile._make([*scratch[:, : len(total)], is_untied[: len(total)]])
         if around_median:
-            np.multiply(np.add(lines[-2], lines[-1], out=tile.centre), 0.5, out=tile.centre)
+            np.multiply(np.add(statistics[-2], statistics[-1], out=tile.centre), 0.5, out=tile.centre)
         else:
-            np.divide(total, size - f, out=tile.centre)
-        _start(tile, low, high, total, f, rounding)
-        for lower, upper in zip(lines[:f], lines[f : 2 * f], strict=True):
-            _take_nearer(tile, lower, upper, rounding)
-        np.divide(tile.total, size, out=value[columns])
-        np.add(tile.radius, np.multiply(tile.radius, rounding, out=tile.step), out=tile.radius)
+            np.divide(total, kept_count - f, out=tile.centre)
+        _start(tile, low, high, total, f, tolerance)
+        for lower, upper in zip(statistics[:f], statistics[f : 2 * f], strict=True):
+            _take_nearer(tile, lower, upper, tolerance)
+        np.divide(tile.total, kept_count, out=value[columns])
+        np.add(tile.radius, np.multiply(tile.radius, tolerance, out=tile.step), out=tile.radius)
         tally.around(rows[1:, columns], tile.centre, np.add(tile.radius, tile.faint, out=tile.radius))
     return tally.mixed(value, Status.FAR)
 
 
-def _start(tile: _Tile, low: Vec, high: Vec, total: Vec, f: int, rounding: float) -> None:
-    """Take the values that every choice contains, from ``low`` to ``high`` with the sum ``total``.
+def _start(tile: _Tile, low: Vec, high: Vec, total: Vec, f: int, tolerance: float) -> None:
+    """Initialise ``tile`` with the middle values, which are always among the nearest.
 
-    The f values still to come are added as the centre, and each as its difference from it later.
+    They range from ``low`` to ``high`` and have the sum ``total``. The centre is added as a placeholder for each of the
+    f values still to be selected, whose differences from the centre are added later.
     """
-    np.multiply(np.abs(tile.centre, out=tile.faint), rounding, out=tile.faint)
+    np.multiply(np.abs(tile.centre, out=tile.faint), tolerance, out=tile.faint)
     np.subtract(tile.centre, low, out=tile.below)
     np.maximum(tile.below, np.subtract(high, tile.centre, out=tile.above), out=tile.radius)
     np.add(total, np.multiply(tile.centre, f, out=tile.step), out=tile.total)
 
 
-def _take_nearer(tile: _Tile, lower: Vec, upper: Vec, rounding: float) -> None:
-    """Take the one of two values, m - f places apart in sorted order, that is nearer to the centre.
+def _take_nearer(tile: _Tile, lower: Vec, upper: Vec, tolerance: float) -> None:
+    """Add to ``tile`` whichever of ``lower`` and ``upper`` is nearer to the centre.
 
-    The m - f nearest values are adjacent in that order, so exactly one of the two is among them. ``total`` contains
-    the centre in its place already: the difference of the value from the centre is added, or 0 in a tie.
+    The two are m - f positions apart in sorted order. The m - f nearest values are adjacent in that order, so exactly
+    one of the two is among them. The tile's total already contains the centre as a placeholder, so only the value's
+    difference from the centre is added, or 0 in a tie.
     """
-    _, _, radius, total, below, above, step, clear = tile
-    np.subtract(tile.centre, lower, out=below)
-    np.subtract(upper, tile.centre, out=above)
-    np.minimum(below, above, out=step)
+    _, _, radius, total, lower_gap, upper_gap, step, is_untied = tile
+    np.subtract(tile.centre, lower, out=lower_gap)
+    np.subtract(upper, tile.centre, out=upper_gap)
+    np.minimum(lower_gap, upper_gap, out=step)
     np.maximum(radius, step, out=radius)
-    np.subtract(below, above, out=below)
-    np.add(np.multiply(step, rounding, out=above), tile.faint, out=above)  # equal distances differ by no more than this
-    np.copysign(step, below, out=step)
-    np.greater(np.abs(below, out=below), above, out=clear)
-    np.add(total, np.multiply(step, clear, out=step), out=total)
+    np.subtract(lower_gap, upper_gap, out=lower_gap)
+    np.add(
+        np.multiply(step, tolerance, out=upper_gap), tile.faint, out=upper_gap
+    )  # This is the tolerance for equal distances.
+    np.copysign(step, lower_gap, out=step)
+    np.greater(np.abs(lower_gap, out=lower_gap), upper_gap, out=is_untied)
+    np.add(total, np.multiply(step, is_untied, out=step), out=total)

@@ -12,5 +12,5 @@ __all__ = ["codes"]
 
 
 def codes(trust: Vec, status: Status) -> NDArray[np.int8]:
-    """Return ``status`` where ``trust`` (k,) is below 1, else KEPT."""
-    return (trust < 1) * np.int8(status)  # KEPT is 0
+    """Return a code (k,) for each neighbour: ``status`` if its ``trust`` is below 1, and otherwise KEPT."""
+    return (trust < 1) * np.int8(status)  # KEPT is 0.

@@ -1,4 +1,4 @@
-"""Clipping that adapts to the lengths in each round."""
+"""Clipping at a radius that adapts to the distances of each round."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ class ARC(PreScreen):
             raise ConfigError(f"'arc' has f={self.f}. f is the number of Byzantine neighbours, at least 0.")
 
     def least_neighbours(self) -> int:
-        """Return f + 1: among fewer no vector but the local one counts."""
+        """Return f + 1, or 0 for f = 0. With fewer neighbours all vectors are clipped to the local one."""
         return self.f + 1 if self.f else 0
 
     def capacity(self, neighbours: int) -> int:
-        """Return f, or all of fewer."""
+        """Return f, or the number of neighbours if that is smaller."""
         return min(self.f, neighbours)
 
     def bound(self, neighbours: int, byzantine: int) -> Bound | None:
@@ -53,6 +53,6 @@ class ARC(PreScreen):
 
     def __call__(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mat:
         m, distance = len(rows), distances(rows)
-        clipped = min(max(2 * self.f * (m - self.f) // m, self.f), m - 1)
-        tau = np.sort(np.append(distance, 0.0))[m - 1 - clipped]
+        clipped_count = min(max(2 * self.f * (m - self.f) // m, self.f), m - 1)
+        tau = np.sort(np.append(distance, 0.0))[m - 1 - clipped_count]
         return clipped_rows(rows, distance, float(tau))

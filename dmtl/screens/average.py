@@ -21,7 +21,7 @@ __all__ = ["Average"]
 
 @cache
 def _ones(k: int) -> Vec:
-    """Return full trust in ``k`` neighbours, made once and read-only because the average is taken in every round."""
+    """Return a read-only vector of ``k`` ones, which is cached because the average is taken in every round."""
     ones = np.ones(k)
     ones.flags.writeable = False
     return ones

@@ -1,4 +1,4 @@
-"""BALANCE: local similarity."""
+"""BALANCE, which accepts the neighbours whose vectors are similar to the local one."""
 
 from __future__ import annotations
 
@@ -51,16 +51,16 @@ class Balance(Screen):
         check_balance("balance", self.gamma, self.kappa, self.alpha, self.stop)
 
     def capacity(self, neighbours: int) -> int:
-        """Return all of them."""
+        """Return the number of neighbours, because all of them may be Byzantine."""
         return neighbours
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        most = limit(self.gamma, self.kappa, self.stop, view) * length(rows[0])
-        return alpha_mean(rows, weights, distances(rows) <= most, self.alpha)
+        max_distance = limit(self.gamma, self.kappa, self.stop, view) * length(rows[0])
+        return alpha_mean(rows, weights, distances(rows) <= max_distance, self.alpha)
 
 
 def check_balance(name: str, gamma: float, kappa: float, alpha: float, stop: int | None) -> None:
-    """Raise ConfigError for settings out of range."""
+    """Raise ConfigError if a setting of the screen ``name`` is out of range."""
     if not 0 <= gamma < math.inf:
         raise ConfigError(f"'{name}' has gamma={gamma}. gamma is a finite number of lengths, at least 0.")
     if not 0 <= kappa < math.inf:
@@ -72,20 +72,25 @@ def check_balance(name: str, gamma: float, kappa: float, alpha: float, stop: int
 
 
 def limit(gamma: float, kappa: float, stop: int | None, view: View) -> float:
-    """Return the largest accepted distance of this round, in lengths of the local vector."""
-    shrunk = 1.0 if stop is None else math.exp(-kappa * min(view.round / stop, 1.0))
-    return gamma * shrunk * (1 + 1e-9)  # slightly more, so that rounding decides nothing
+    """Return the largest distance that is accepted in this round, relative to the norm of the local vector."""
+    decay = 1.0 if stop is None else math.exp(-kappa * min(view.round / stop, 1.0))
+    return gamma * decay * (1 + 1e-9)  # The margin keeps rounding from deciding acceptance.
 
 
 def length(vector: Vec) -> float:
-    """Return the Euclidean norm, as correct as ``distances``."""
+    """Return the Euclidean norm of ``vector``, accurate from subnormal numbers up to 1e150."""
     return float(lengths(vector[None], np.broadcast_to(vector.dtype.type(0), vector.shape))[0])
 
 
-def alpha_mean(rows: Mat, weights: Vec, accepted: Mask, alpha: float) -> Mixed:
-    """Return alpha x + (1 - alpha) mean of the ``accepted`` (k,), weighted with the mixing weights."""
-    used = np.where(accepted, weights[1:], 0.0)
-    total = used.sum()
+def alpha_mean(rows: Mat, weights: Vec, is_accepted: Mask, alpha: float) -> Mixed:
+    """Return alpha x + (1 - alpha) times the weighted mean of the accepted neighbours, or x if there is none.
+
+    Here x is the local vector, ``is_accepted`` is a mask (k,) of the neighbours, and the mean uses the mixing weights.
+    """
+    effective_weights = np.where(is_accepted, weights[1:], 0.0)
+    total = effective_weights.sum()
     if total > 0:
-        return combined(rows, np.concatenate(([alpha], used * ((1 - alpha) / total))), accepted.astype(np.float64))
-    return combined(rows, weights, np.zeros(len(used)))
+        return combined(
+            rows, np.concatenate(([alpha], effective_weights * ((1 - alpha) / total))), is_accepted.astype(np.float64)
+        )
+    return combined(rows, weights, np.zeros(len(effective_weights)))

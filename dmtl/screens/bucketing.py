@@ -1,4 +1,4 @@
-"""Buckets of neighbours, drawn anew in each round."""
+"""Random buckets of neighbours, drawn anew in each round."""
 
 from __future__ import annotations
 
@@ -52,10 +52,10 @@ class Bucketing(PreScreen):
 
     def __call__(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mat:
         k = len(rows) - 1
-        # a weight of 0 would leave the mean of its bucket undefined
-        bucket, share = self.groups(k, view), np.maximum(weights[1:], np.finfo(np.float64).tiny)
-        total = np.bincount(bucket, share)
+        # A weight of 0 could leave the mean of its bucket undefined.
+        bucket, positive_weights = self.groups(k, view), np.maximum(weights[1:], np.finfo(np.float64).tiny)
+        bucket_weights = np.bincount(bucket, positive_weights)
         mixing = np.zeros((1 + self.left(k), 1 + k))
         mixing[0, 0] = 1.0
-        mixing[1 + bucket, np.arange(1, 1 + k)] = share / total[bucket]
+        mixing[1 + bucket, np.arange(1, 1 + k)] = positive_weights / bucket_weights[bucket]
         return multiply_rows(mixing.astype(rows.dtype), rows)

@@ -1,4 +1,4 @@
-"""Bulyan: Krum's choice, and then the middle of each coordinate."""
+"""Bulyan, which selects vectors by Krum and then averages the middle values of each coordinate."""
 
 from __future__ import annotations
 
@@ -55,56 +55,67 @@ class Bulyan(Budgeted):
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         m = len(rows)
         f = self.feasible(m - 1)
-        distances = squares(rows)
-        chosen = _choose_rows(rows, distances, f)
-        value, kept = _middle(rows, chosen, m - 4 * f)
-        trust, elected = np.zeros(m), np.zeros(m, dtype=np.bool_)
-        trust[chosen], elected[chosen] = kept, True
-        same = distances[1:, 1:] == 0  # equal vectors have equal trust, whichever of them was chosen
-        shared = np.minimum(same @ trust[1:] / same.sum(axis=1), 1.0)
-        status = np.where(same @ elected[1:], Status.EXTREME, Status.UNCHOSEN)
-        return Mixed(value, shared, (), np.where(shared < 1, status, Status.KEPT).astype(np.int8))
+        squared_distances = squares(rows)
+        selected_indices = _choose_rows(rows, squared_distances, f)
+        value, kept_shares = _middle(rows, selected_indices, m - 4 * f)
+        trust, is_selected = np.zeros(m), np.zeros(m, dtype=np.bool_)
+        trust[selected_indices], is_selected[selected_indices] = kept_shares, True
+        is_duplicate = squared_distances[1:, 1:] == 0  # Equal vectors get equal trust, whichever was selected.
+        pooled_trust = np.minimum(is_duplicate @ trust[1:] / is_duplicate.sum(axis=1), 1.0)
+        status = np.where(is_duplicate @ is_selected[1:], Status.EXTREME, Status.UNCHOSEN)
+        return Mixed(value, pooled_trust, (), np.where(pooled_trust < 1, status, Status.KEPT).astype(np.int8))
 
 
-def _choose_rows(rows: Mat, distances: NDArray[np.float64], f: int) -> list[int]:
-    """Return the m - 2f rows that Krum chooses one after the other."""
-    left, chosen = list(range(len(rows))), []
+def _choose_rows(rows: Mat, squared_distances: NDArray[np.float64], f: int) -> list[int]:
+    """Return the indices of the m - 2f rows that Krum selects one after the other."""
+    candidates, selected_indices = list(range(len(rows))), []
     for _ in range(len(rows) - 2 * f):
-        score = scores(distances[np.ix_(left, left)], f)
-        best = [left[i] for i in np.flatnonzero(score <= score.min() * (1 + SLACK))]
-        chosen.append(_first(rows, best, distances))
-        left.remove(chosen[-1])
-    return chosen
+        score = scores(squared_distances[np.ix_(candidates, candidates)], f)
+        tied_indices = [candidates[i] for i in np.flatnonzero(score <= score.min() * (1 + SLACK))]
+        selected_indices.append(_first(rows, tied_indices, squared_distances))
+        candidates.remove(selected_indices[-1])
+    return selected_indices
 
 
-def _first(rows: Mat, equal: list[int], distances: NDArray[np.float64]) -> int:
-    """Choose one of the rows ``equal`` by their values, so that the order of neighbours does not matter."""
-    first = equal[0]
-    for other in equal[1:] if first else ():
-        if distances[first, other] > 0:
-            c = np.argmax(rows[first] != rows[other])
-            first = other if rows[other, c] < rows[first, c] else first
-    return first
+def _first(rows: Mat, tied_indices: list[int], squared_distances: NDArray[np.float64]) -> int:
+    """Return the index of the local row if it is among the tied ones, or else of the lexicographically smallest.
+
+    Choosing by the values makes the result independent of the order of the neighbours.
+    """
+    winner = tied_indices[0]
+    for candidate in tied_indices[1:] if winner else ():
+        if squared_distances[winner, candidate] > 0:
+            c = np.argmax(rows[winner] != rows[candidate])
+            winner = candidate if rows[candidate, c] < rows[winner, c] else winner
+    return winner
 
 
-def _middle(rows: Mat, chosen: list[int], keep: int) -> tuple[Vec, NDArray[np.float64]]:
-    """Return the mean (d,) of the ``keep`` values closest to the median, and the share of each row (theta,) kept."""
-    theta, d = len(chosen), rows.shape[1]
-    room, kept = output_buffer(rows), np.zeros(theta)
-    value = np.empty(d, rows.dtype) if room is None else room
+def _middle(rows: Mat, selected_indices: list[int], kept_count: int) -> tuple[Vec, NDArray[np.float64]]:
+    """Return the mean (d,) of the ``kept_count`` values closest to the median in each column of the selected rows.
+
+    The second result (theta,) is the share of columns in which each of the theta selected rows was kept.
+    """
+    theta, d = len(selected_indices), rows.shape[1]
+    buffer, kept_columns = output_buffer(rows), np.zeros(theta)
+    value = np.empty(d, rows.dtype) if buffer is None else buffer
     for tile in tiles(d):
-        part = rows[chosen, tile]
-        lines = ordered(part, 0, theta)
-        middle = (lines[(theta - 1) // 2] + lines[theta // 2]) * 0.5
-        ends = [np.maximum(middle - low, high - middle) for low, high in zip(lines, lines[keep - 1 :], strict=False)]
-        reach = np.minimum.reduce(ends)
-        slack = 8 * np.finfo(rows.dtype).eps * (np.abs(middle) + reach)  # rounding error after a shift of all rows
-        part -= middle
-        near = np.abs(part)
-        inside = near < reach - slack
-        at = ~inside & (near <= reach + slack)
-        share = (inside + at * ((keep - inside.sum(axis=0)) / at.sum(axis=0))).astype(rows.dtype)
-        kept += share.sum(axis=1, dtype=np.float64)
-        part *= share
-        np.add(middle, part.sum(axis=0) / keep, out=value[tile])
-    return value, kept / max(d, 1)
+        values = rows[selected_indices, tile]
+        statistics = ordered(values, 0, theta)
+        median = (statistics[(theta - 1) // 2] + statistics[theta // 2]) * 0.5
+        window_radii = [
+            np.maximum(median - low, high - median)
+            for low, high in zip(statistics, statistics[kept_count - 1 :], strict=False)
+        ]
+        cutoff = np.minimum.reduce(window_radii)
+        tolerance = 8 * np.finfo(rows.dtype).eps * (np.abs(median) + cutoff)  # This bounds the rounding error.
+        values -= median
+        distance = np.abs(values)
+        is_below_cutoff = distance < cutoff - tolerance
+        is_at_cutoff = ~is_below_cutoff & (distance <= cutoff + tolerance)
+        share = (
+            is_below_cutoff + is_at_cutoff * ((kept_count - is_below_cutoff.sum(axis=0)) / is_at_cutoff.sum(axis=0))
+        ).astype(rows.dtype)
+        kept_columns += share.sum(axis=1, dtype=np.float64)
+        values *= share
+        np.add(median, values.sum(axis=0) / kept_count, out=value[tile])
+    return value, kept_columns / max(d, 1)

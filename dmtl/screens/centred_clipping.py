@@ -20,12 +20,12 @@ __all__ = ["CentredClipping"]
 
 
 class Last(NamedTuple):
-    """The last output."""
+    """The state of the screen, which is its output of the previous round."""
 
     value: Vec
-    """(d,)"""
+    """(d,) The previous output."""
     known: bool
-    """whether there was one"""
+    """Whether there has been an output yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,11 +59,11 @@ class CentredClipping(Screen):
             raise ConfigError(f"'centred-clipping' has iterations={self.iterations}. iterations is at least 1.")
 
     def capacity(self, neighbours: int) -> int:
-        """Return all of them if tau is finite."""
+        """Return the number of neighbours if tau is finite, or else 0."""
         return neighbours if self.tau < np.inf else 0
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
-        """Return L tau, from the last output; in the first round that is the local vector."""
+        """Return the bound L tau on the distance from the previous output, which at first is the local vector."""
         return Bound(0.0, self.iterations * self.tau) if self.tau < np.inf else None
 
     def init(self, task: Task, view: View) -> Last:
@@ -77,12 +77,14 @@ class CentredClipping(Screen):
             centre = memory.value if memory.known else centre
             for _ in range(self.iterations):
                 share = clip_shares(lengths(rows, centre), self.tau)
-                used = weights * share
-                rest = np.sum(weights - used).astype(rows.dtype)
+                effective_weights = weights * share
+                centre_weight = np.sum(weights - effective_weights).astype(rows.dtype)
                 if overwritable(rows) is None:
-                    centre = weighted_sum(used.astype(rows.dtype), rows)[0] + rest * centre
+                    centre = weighted_sum(effective_weights.astype(rows.dtype), rows)[0] + centre_weight * centre
                     continue
-                for tile in tiles(len(centre)):  # the last state is donated too
-                    memory.value[tile] = used.astype(rows.dtype) @ rows[:, tile] + rest * centre[tile]
+                for tile in tiles(len(centre)):  # The previous state is donated too, so it may be overwritten.
+                    memory.value[tile] = (
+                        effective_weights.astype(rows.dtype) @ rows[:, tile] + centre_weight * centre[tile]
+                    )
                 centre = memory.value
         return Mixed(centre, share[1:], Last(centre, True), codes(share[1:], Status.FAR))

@@ -42,7 +42,7 @@ class CGE(Budgeted):
     measures_from_zero = True
 
     def agreement(self, graph: HonestGraph) -> Finding | None:
-        """Return None: vectors are dropped for their length, not because they differ from the others."""
+        """Return None, because vectors are dropped for their norm and not for differing from the others."""
         return None
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:

@@ -1,4 +1,4 @@
-"""A ball around the local vector."""
+"""Projection of the neighbours' vectors onto a ball around the local vector."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Clip(PreScreen):
             raise ConfigError(f"'clip' has tau={self.tau}. tau is a distance, at least 0.")
 
     def capacity(self, neighbours: int) -> int:
-        """Return all of them if tau is finite."""
+        """Return the number of neighbours if tau is finite, or else 0."""
         return neighbours if self.tau < np.inf else 0
 
     def bound(self, neighbours: int, byzantine: int) -> Bound | None:

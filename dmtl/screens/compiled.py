@@ -3,14 +3,14 @@
 Theory of operation
 -------------------
 numpy makes a pass over a tile for each operation. A loop that is written for a known number of rows keeps a column in
-registers and reads memory once. Its source is generated here, and compiled when a screen first needs it, in about a
-second. Short vectors would not repay that, so they never load numba. The wheel stays pure Python, and installing
-it needs no compiler.
+registers and reads memory once. The loop's source is generated here, and compiled when a screen first needs it, in
+about a second. Short vectors would not repay that time, so they never load numba. The wheel stays pure Python, and
+installing it needs no compiler.
 
 Order statistics are exact, and their sum follows the same program as in numpy: median and trimmed mean have the same
 values either way. Distances and inner products are added in another order, which changes their last bits. So whether
-they are compiled depends on the shape of the rows and on ``order_of_sums`` alone; ranks compare that before round 0,
-and ``use_sums`` turns it off for the setting ``sums="numpy"``.
+they are compiled depends only on the shape of the rows and on the result of ``order_of_sums``, which the ranks compare
+before round 0. ``use_sums`` turns the compiled sums off for the setting ``sums="numpy"``.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from dmtl.core.types import Mat, Mixed, Vec
 __all__ = ["LONG", "adds", "fits", "order_of_sums", "ordered", "products", "squared_lengths", "use_sums"]
 
 LONG = 2**19
-"""numbers in a vector from which loops are compiled"""
+"""The minimum length of a vector for which loops are compiled."""
 _MOST = 17
-"""rows beyond which a column no longer fits into registers"""
+"""The number of rows beyond which a column no longer fits into registers."""
 _MOST_PAIRED = 11
-"""the same for the products of all pairs"""
+"""The number of rows beyond which the products of all pairs no longer fit into registers."""
 _RUN = 2**13
-"""columns whose sum is formed by itself: a long chain of additions would lose digits, and a count could overflow"""
+"""The number of columns in a partial sum. A longer chain of additions would lose digits, and a count could overflow."""
 
 _OPERATIONS: dict[Any, str] = {np.minimum: "v{0} if v{0} < v{1} else v{1}", np.maximum: "v{0} if v{0} > v{1} else v{1}"}
 _allowed = ContextVar("allowed", default=True)
@@ -44,7 +44,7 @@ _allowed = ContextVar("allowed", default=True)
 
 @cache
 def _numba() -> Any:
-    """Return the module; None if it is missing or does not go with this numpy."""
+    """Return the module numba, or None if it is missing, disabled or incompatible with the installed numpy."""
     try:
         import numba
     except ImportError:
@@ -60,25 +60,25 @@ def fits(rows: Mat) -> bool:
 
 
 def adds(rows: Mat, pairs: bool = False) -> bool:
-    """Return whether compiled loops add up the distances of ``rows`` (m, d), or the products of all ``pairs``."""
+    """Return whether compiled loops may sum the distances of ``rows`` (m, d), or with ``pairs`` their products."""
     return rows.shape[1] >= LONG and _allowed.get() and not (pairs and len(rows) > _MOST_PAIRED) and fits(rows)
 
 
 def order_of_sums(node: Node, sums: str) -> str:
-    """Return 'compiled' or 'numpy': what adds up the distances of a node's screen here, with that setting."""
-    long = node.message_shape[1] >= LONG and not node.screen.linear
-    return "compiled" if sums == "auto" and long and _numba() else "numpy"
+    """Return 'compiled' or 'numpy', the backend that sums distances for the node's screen under ``sums``."""
+    is_worth_compiling = node.message_shape[1] >= LONG and not node.screen.linear
+    return "compiled" if sums == "auto" and is_worth_compiling and _numba() else "numpy"
 
 
 def use_sums(node: Node, sums: str) -> Node:
-    """Return the node, whose screen follows that setting from now on."""
+    """Make the node's screen sum its distances with numpy if ``sums`` is 'numpy', and return the node."""
     if sums == "numpy" and node.message_shape[1] >= LONG:
         node.rule.screen = partial(_with_numpy, node.screen)  # type: ignore[assignment]
     return node
 
 
 def _with_numpy(screen: Callable[..., Mixed], *arguments: Any) -> Mixed:
-    """Call a screen whose distances are added up by numpy."""
+    """Call a screen with the compiled sums turned off, so that numpy sums its distances."""
     token = _allowed.set(False)
     try:
         return screen(*arguments)
@@ -87,10 +87,11 @@ def _with_numpy(screen: Callable[..., Mixed], *arguments: Any) -> Mixed:
 
 
 def ordered(rows: Mat, plan: Program, count: int) -> tuple[Vec, NDArray[np.float64]] | None:
-    """Return the mean (d,) of kept values, and for each neighbour the share (k,) of columns in which it is kept.
+    """Return the mean (d,) of the kept values, and the share (k,) of columns in which each neighbour is kept.
 
-    The results of the ``plan`` are the lowest and the highest kept value, and the sum of ``count`` values; without a
-    sum the mean is that of the first two. None: the local vector has a NaN, which these loops would hide.
+    The sorting network ``plan`` yields the lowest and the highest kept value, and optionally the sum of ``count``
+    values. Without that sum, the mean is that of the lowest and the highest value. The result is None if the local
+    vector contains a NaN, which the compiled loop would hide.
     """
     value, counts = np.empty(rows.shape[1], rows.dtype), np.zeros(len(rows))
     _compile_ordering(len(rows), plan)(counts, value, rows.dtype.type(count), *map(_read_only, rows))
@@ -98,24 +99,24 @@ def ordered(rows: Mat, plan: Program, count: int) -> tuple[Vec, NDArray[np.float
 
 
 def squared_lengths(rows: Mat, centre: Vec) -> NDArray[np.float64]:
-    """Return (m,) the squared distances of ``rows`` (m, d) from ``centre``, summed in float64."""
+    """Return the squared distances (m,) of ``rows`` (m, d) from ``centre``, summed in float64."""
     total = np.zeros(len(rows))
     _lengths(1 + len(rows))(total, *map(_read_only, (centre, *rows)))
     return total
 
 
 def products(rows: Mat) -> NDArray[np.float64]:
-    """Return (m, m) the inner products of the differences from the first row, in float64."""
+    """Return the inner products (m, m) of the rows' differences from the first row, in float64."""
     m = len(rows)
     total, matrix = np.zeros(m * (m - 1) // 2), np.zeros((m, m))
     _products(m)(total, *map(_read_only, rows))
-    lower = np.tril_indices(m - 1)
-    matrix[1:, 1:][lower] = matrix[1:, 1:].T[lower] = total
+    lower_triangle = np.tril_indices(m - 1)
+    matrix[1:, 1:][lower_triangle] = matrix[1:, 1:].T[lower_triangle] = total
     return matrix
 
 
 def _read_only(row: Vec) -> Vec:
-    """Return a view that cannot be written: numba would compile again for a row that can."""
+    """Return a contiguous read-only view of ``row``, because numba would compile again for a writable one."""
     view = np.ascontiguousarray(row).view()
     view.flags.writeable = False
     return view
@@ -123,53 +124,62 @@ def _read_only(row: Vec) -> Vec:
 
 @cache
 def _compile_ordering(m: int, plan: Program) -> Callable[..., None]:
-    low, high, *summed = plan.results
+    """Compile a loop that runs the sorting network ``plan`` on m rows, and averages and counts the kept values."""
+    low, high, *sum_slots = plan.results
     body = ["s0 = int32(s0 + (v0 != v0))"]
-    body += [f"v{to} = " + _OPERATIONS.get(made, "v{0} + v{1}").format(a, b) for made, a, b, to in plan.steps]
-    body += [f"kept[c] = v{summed[0]} / count" if summed else f"kept[c] = (v{low} + v{high}) * float32(0.5)"]
+    body += [
+        f"v{slot} = " + _OPERATIONS.get(operation, "v{0} + v{1}").format(a, b) for operation, a, b, slot in plan.steps
+    ]
+    body += [f"kept[c] = v{sum_slots[0]} / count" if sum_slots else f"kept[c] = (v{low} + v{high}) * float32(0.5)"]
     body += [f"s{row} = int32(s{row} + ((v{row} >= v{low}) & (v{row} <= v{high})))" for row in range(1, m)]
     return _loop(m, m, body, "int32(0)", ("value, count, ", "kept = value[first:end]"), frozenset())
 
 
 @cache
 def _lengths(m: int) -> Callable[..., None]:
+    """Compile a loop that sums the squared differences of m - 1 rows from the first row."""
     body = [f"z{row} = float64(v{row} - v0)" for row in range(1, m)]
     return _loop(m, m - 1, body + [f"s{row - 1} += z{row} * z{row}" for row in range(1, m)])
 
 
 @cache
 def _products(m: int) -> Callable[..., None]:
+    """Compile a loop that sums the pairwise products of the differences of m - 1 rows from the first row."""
     pairs = [(i, j) for i in range(1, m) for j in range(1, i + 1)]
     body = [f"z{row} = float64(v{row}) - float64(v0)" for row in range(1, m)]
-    return _loop(m, len(pairs), body + [f"s{at} += z{i} * z{j}" for at, (i, j) in enumerate(pairs)])
+    return _loop(m, len(pairs), body + [f"s{index} += z{i} * z{j}" for index, (i, j) in enumerate(pairs)])
 
 
 def _loop(
-    rows: int,
-    sums: int,
+    row_count: int,
+    sum_count: int,
     body: Sequence[str],
     zero: str = "0.0",
-    more: tuple[str, str] = ("", "pass"),
-    liberties: frozenset[str] = frozenset({"reassoc", "contract"}),
+    extra_source: tuple[str, str] = ("", "pass"),
+    fastmath_flags: frozenset[str] = frozenset({"reassoc", "contract"}),
 ) -> Callable[..., None]:
-    """Compile ``loop(total, *rows)``: the ``body`` has column c as v0, v1 .., and adds to s0, s1 .., which go to total.
+    """Generate and compile a function ``loop(total, *rows)`` that runs the source lines ``body`` on each column.
 
-    ``more`` are further parameters after ``total``, and a line before each run of columns. ``liberties`` are those of
-    the compiler with floating-point numbers. The source holds nothing but these lines and whole numbers.
+    The body reads the entries of column c as v0, v1, ... and adds to the accumulators s0, s1, ..., which start at
+    ``zero`` and are added to ``total``. ``extra_source`` holds the source of further parameters after ``total``, and a
+    line that runs before each chunk of columns. ``fastmath_flags`` relax the compiler's floating-point rules. The
+    source contains nothing but these lines and integers.
     """
     lines = [
-        f"def loop(total, {more[0]}{', '.join(f'r{row}' for row in range(rows))}):",
+        f"def loop(total, {extra_source[0]}{', '.join(f'r{row}' for row in range(row_count))}):",
         f" for first in range(0, len(r0), {_RUN}):",
         f"  end = min(first + {_RUN}, len(r0))",
-        f"  {more[1]}",
-        *(f"  p{row} = r{row}[first:end]" for row in range(rows)),
-        *(f"  s{at} = {zero}" for at in range(sums)),
+        f"  {extra_source[1]}",
+        *(f"  p{row} = r{row}[first:end]" for row in range(row_count)),
+        *(f"  s{index} = {zero}" for index in range(sum_count)),
         "  for c in range(len(p0)):",
-        *(f"   v{row} = p{row}[c]" for row in range(rows)),
+        *(f"   v{row} = p{row}[c]" for row in range(row_count)),
         *(f"   {line}" for line in body),
-        *(f"  total[{at}] += s{at}" for at in range(sums)),
+        *(f"  total[{index}] += s{index}" for index in range(sum_count)),
     ]
-    names: dict[str, Any] = {"int32": np.int32, "float32": np.float32, "float64": np.float64}
-    exec("\n".join(lines), names)
-    loop: Callable[..., None] = _numba().njit(fastmath=set(liberties), error_model="numpy", nogil=True)(names["loop"])
+    namespace: dict[str, Any] = {"int32": np.int32, "float32": np.float32, "float64": np.float64}
+    exec("\n".join(lines), namespace)
+    loop: Callable[..., None] = _numba().njit(fastmath=set(fastmath_flags), error_model="numpy", nogil=True)(
+        namespace["loop"]
+    )
     return loop

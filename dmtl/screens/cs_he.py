@@ -59,8 +59,8 @@ class CSHe(Budgeted):
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         # Proof of 25/16, with x = sqrt(B) tau and S = sum_H w z^2 = (1 + e) x^2, e >= 0: malicious messages add at most
         # B tau, and clipping removes sum_H w (z - tau)_+ <= S / (4 tau) of the honest differences, together
-        # sqrt(B) (5/4 + e/4) x, which is within the bound up to e = 15. Beyond, the neighbours that were not kept weigh
-        # at most B, and sqrt(B) (x/4 + sqrt(S)) is less.
-        distance, drop = distances(rows), budget_weight(weights[1:], self.b)
-        tau = radius(distance, weights[1:] * without_farthest(distance, weights[1:], drop), drop)
+        # sqrt(B) (5/4 + e/4) x, which is within the bound up to e = 15. For larger e, the neighbours that were not kept
+        # weigh at most B, and sqrt(B) (x/4 + sqrt(S)) is less.
+        distance, dropped_weight = distances(rows), budget_weight(weights[1:], self.b)
+        tau = radius(distance, weights[1:] * without_farthest(distance, weights[1:], dropped_weight), dropped_weight)
         return clipped_average(rows, weights, clip_shares(distance, tau))

@@ -53,14 +53,18 @@ class CSPlus(Budgeted):
 
 
 def _quantile(distance: NDArray[np.float64], weights: Vec, b: int) -> float:
-    """Return tau for the distances (k,) and the neighbours' weights (k,)."""
+    """Return the clipping radius, the largest distance that neighbours of total weight 2B or more reach.
+
+    B is b times the largest of the neighbours' ``weights`` (k,). The radius is infinite for b = 0, and 0 if all
+    neighbours together weigh at most 2B.
+    """
     if b == 0:
         return np.inf
     order = np.argsort(-distance, kind="stable")
-    beyond = np.cumsum(weights[order], dtype=np.float64)
-    twice = 2 * budget_weight(weights, b)
-    if not len(beyond):
+    cumulative_weights = np.cumsum(weights[order], dtype=np.float64)
+    threshold = 2 * budget_weight(weights, b)
+    if not len(cumulative_weights):
         return 0.0
-    # sums that differ from 2B by rounding count as equal, or the output would depend on the last bit of a weight
-    quantile = number(distance[order][np.argmax(beyond >= twice * (1 - 1e-9))])
-    return either(beyond[-1] <= twice * (1 + 1e-9), 0.0, quantile)
+    # Sums that differ from 2B by rounding count as equal, or the output would depend on the last bit of a weight.
+    quantile = number(distance[order][np.argmax(cumulative_weights >= threshold * (1 - 1e-9))])
+    return either(cumulative_weights[-1] <= threshold * (1 + 1e-9), 0.0, quantile)

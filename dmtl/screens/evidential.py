@@ -49,13 +49,13 @@ class Evidential(Screen):
             raise ConfigError(f"'evidential' has least={self.least}. least is an accuracy, above 0 and at most 1.")
 
     def capacity(self, neighbours: int) -> int:
-        """Return all of them: the loss is bounded, not the distance."""
+        """Return the number of neighbours. All may be Byzantine, but only the loss is bounded, not the distance."""
         return neighbours
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         loss, accuracy = losses(rows, task, view, held_out=True), np.ones(len(rows) - 1)
-        worse = loss[1:] > loss[0]
-        accuracy[worse] = loss[0] / loss[1:][worse]
+        is_worse = loss[1:] > loss[0]
+        accuracy[is_worse] = loss[0] / loss[1:][is_worse]
         # An infinite local loss leaves nothing to compare with.
         accuracy[(accuracy < self.least) | np.isinf(loss[0])] = 0.0
         trust = task.held_out_rows / (2 + task.held_out_rows) * accuracy

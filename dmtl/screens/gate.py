@@ -1,4 +1,4 @@
-"""A gate before a screen."""
+"""A pre-screen that rejects vectors much farther away than the median distance."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dmtl.screens._distances import distances
 __all__ = ["Gate"]
 
 _SLACK = 1 + 1e-9
-"""so that rounding decides nothing"""
+"""A factor on the limit, which keeps rounding from deciding whether a vector passes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,20 +41,20 @@ class Gate(PreScreen):
             raise ConfigError(f"'gate' has factor={self.factor}. factor is a finite number of medians, at least 1.")
 
     def capacity(self, neighbours: int) -> int:
-        """Return half of them, rounded down."""
+        """Return half the number of neighbours, rounded down."""
         return neighbours // 2
 
     def bound(self, neighbours: int, byzantine: int) -> Bound | None:
         return Bound(self.factor * _SLACK) if byzantine <= self.capacity(neighbours) else None
 
     def __call__(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mat:
-        with np.errstate(all="ignore"):  # vectors that are not finite, or overflow, are what it looks for
+        with np.errstate(all="ignore"):  # The gate expects vectors that are not finite or that overflow.
             distance = distances(rows)
-        finite = np.sort(distance[np.isfinite(distance)])
-        passed = writable(rows)
-        if len(finite):
-            most = self.factor * finite[(len(finite) - 1) // 2] * _SLACK
-            passed[1:][~(distance <= most)] = rows[0]
+        finite_distances = np.sort(distance[np.isfinite(distance)])
+        output_rows = writable(rows)
+        if len(finite_distances):
+            max_distance = self.factor * finite_distances[(len(finite_distances) - 1) // 2] * _SLACK
+            output_rows[1:][~(distance <= max_distance)] = rows[0]
         else:
-            passed[1:] = rows[0]
-        return passed
+            output_rows[1:] = rows[0]
+        return output_rows

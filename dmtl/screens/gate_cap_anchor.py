@@ -1,4 +1,4 @@
-"""Gate, cap and anchor: evidence on local data, bounded force, a ball around the local baseline."""
+"""A screen that accepts neighbours by local losses, caps their weights, and stays near the local baseline."""
 
 from __future__ import annotations
 
@@ -21,30 +21,30 @@ from dmtl.screens._judging import Judge, gains, lower_mean, places
 __all__ = ["GateCapAnchor", "Memory"]
 
 _REACH = 10.0
-"""distance, in radii, beyond which a vector is rejected without a look at its loss"""
+"""The distance, in radii, beyond which a vector is rejected without evaluating its loss."""
 _WIDEST = 3.0
-"""largest factor q that widens the radius"""
+"""The upper limit of the factor q that widens the radius."""
 
 Row = NDArray[np.float64]
 
 
 class Memory(NamedTuple):
-    """The local baseline, and a record of each neighbour."""
+    """The state of the screen, which holds the local baseline and a running score of each neighbour."""
 
     rounds: int
-    """number of rounds so far"""
+    """The number of rounds so far."""
     anchor: Vec
-    """(d,) v, learnt from all local training rows"""
+    """(d,) The local baseline v, learnt from all local training rows."""
     halves: Mat
-    """(2, d) v_0 and v_1, each learnt from one half of them; (0, d) where the task cannot be halved"""
+    """(2, d) The models v_0 and v_1, each learnt from half of the rows, or (0, d) if the task cannot be halved."""
     wide: float
-    """q, the radius over |v_0 - v_1|; used where the radius is not given"""
+    """The ratio q of the radius to |v_0 - v_1|, which is used if no radius is given."""
     sources: NDArray[np.int64]
-    """(k,) the neighbours' ranks, ascending"""
+    """(k,) The neighbours' ranks, in ascending order."""
     record: Row
-    """(k,) averaged gains, relative to the local loss, each in [-1, 1]"""
+    """(k,) The moving average of each neighbour's gains, relative to the local loss and within [-1, 1]."""
     judged: NDArray[np.int64]
-    """(k,) number of rounds that they average"""
+    """(k,) The number of rounds in which each neighbour has been evaluated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,125 +144,150 @@ class GateCapAnchor(Screen):
 
     @property
     def anchored(self) -> bool:
-        """Whether R is finite: then the ball holds the output near the local baseline."""
+        """Whether the radius is finite, so that the output stays in a ball around the local baseline."""
         return self.radius is None or self.radius < np.inf
 
     def capacity(self, neighbours: int) -> int:
-        """Return all of them if the radius is finite."""
+        """Return the number of neighbours if the radius is finite, or else 0."""
         return neighbours if self.anchored else 0
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
-        """Return R / 2 for a given R, from the output without messages; in the first round that is the local vector."""
+        """Return the bound R / 2 if a finite radius R is given, or else None.
+
+        It limits the distance from the output without messages, which in the first round is the local vector.
+        """
         return Bound(0.0, self.radius / 2) if self.radius is not None and self.anchored else None
 
     def init(self, task: Task, view: View) -> Memory:
         k, dtype = len(view.sources), view.weights.dtype
         halves = np.zeros((2 if isinstance(task, Halving) else 0, task.dim), dtype)
         sources = np.array(view.sources, np.int64)
-        # v starts in the first round, where x is
+        # The baseline v is set to the local vector in the first round.
         return Memory(0, np.zeros(task.dim, dtype), halves, 1.0, sources, np.zeros(k), np.zeros(k, np.int64))
 
     def __call__(self, rows: Mat, weights: Vec, memory: Memory, task: Task, view: View) -> Mixed:
         block = task.shared
-        part, here = rows[:, block], places(memory.sources, view)
-        with np.errstate(all="ignore"):  # a malicious vector may overflow
+        shared_rows, slots = rows[:, block], places(memory.sources, view)
+        with np.errstate(all="ignore"):  # A malicious vector may overflow.
             memory = self._learn(rows[0], memory, task, view)
             radius = self._radius(memory, block)
-            distance = distances(part)
-            near = distance <= _REACH * radius
-            memory = _record_gains(memory, here, self._gains(rows, near, radius, memory, task, block), self.nu)
-            pull = self._pulls(rows, near, radius, memory, here, task, block)
+            distance = distances(shared_rows)
+            is_near = distance <= _REACH * radius
+            memory = _record_gains(memory, slots, self._gains(rows, is_near, radius, memory, task, block), self.nu)
+            neighbour_weights = self._pulls(rows, is_near, radius, memory, slots, task, block)
         share = clip_shares(distance, radius)
-        mixed = clipped_average(part, np.concatenate(([1 - pull.sum()], pull)), share)
+        average = clipped_average(
+            shared_rows, np.concatenate(([1 - neighbour_weights.sum()], neighbour_weights)), share
+        )
         value = rows[0].copy()
-        value[block] = _into_ball(mixed.value, memory.anchor[block], radius)
-        used = pull > 0
-        far = np.where(share < 1, int(Status.FAR), int(Status.KEPT))
-        status = np.where(used, far, np.where(near, int(Status.USELESS), int(Status.FAR)))
-        return Mixed(value, np.where(used, share, 0.0), memory, status.astype(np.int8))
+        value[block] = _into_ball(average.value, memory.anchor[block], radius)
+        is_used = neighbour_weights > 0
+        status_if_used = np.where(share < 1, int(Status.FAR), int(Status.KEPT))
+        status = np.where(is_used, status_if_used, np.where(is_near, int(Status.USELESS), int(Status.FAR)))
+        return Mixed(value, np.where(is_used, share, 0.0), memory, status.astype(np.int8))
 
     def _learn(self, x: Vec, memory: Memory, task: Task, view: View) -> Memory:
-        """Return the memory after a round of learning without cooperation, which starts at ``x`` in the first round."""
+        """Return the memory after one round of local training. The first round starts the baseline at ``x``."""
         anchor, halves = memory.anchor, memory.halves
         if not memory.rounds:
             anchor = x.astype(anchor.dtype)
             halves = np.repeat(anchor[None], len(halves), axis=0)
         else:
-            step, rng, again = step_size(self.step_size, view.round, task), view.batch(), view.batch()
+            step, rng, halves_rng = step_size(self.step_size, view.round, task), view.batch(), view.batch()
             for _ in range(self.steps):
                 anchor = anchor - step * task.grad(anchor, rng)
-                if len(halves):  # on half of the rows the curvature can be twice as large
-                    halves = halves - step / 2 * cast(Halving, task).half_grads(halves, again)
+                if len(halves):  # On half of the rows the curvature can be twice as large.
+                    halves = halves - step / 2 * cast(Halving, task).half_grads(halves, halves_rng)
         memory = memory._replace(rounds=memory.rounds + 1, anchor=anchor, halves=halves)
         if self.radius is None and _turn(memory) == 0:
             return memory._replace(wide=_width(memory, task))
         return memory
 
     def _radius(self, memory: Memory, block: slice) -> float:
+        """Return the given radius, or else the estimate q |v_0 - v_1| over the shared parameters ``block``."""
         if self.radius is not None:
             return self.radius
         return memory.wide * number(distances(memory.halves[:, block])[0])
 
-    def _gains(self, rows: Mat, near: Mask, radius: float, memory: Memory, task: Task, block: slice) -> Row | None:
-        """Return the gains (k,) for the record, -1 for far vectors; None where the rows of this turn cannot judge."""
-        turn = _turn(memory)
-        relative = np.full(len(near), -1.0, like=rows)
-        judged = np.flatnonzero(on_any_node(near))
-        centre = memory.halves[turn - 1] if turn else memory.anchor
-        judge = _on_half(task, 2 - turn) if turn else task.held_out_losses
-        gain, level = gains(centre, rows, 1 + judged, radius, block, judge)
-        if not (0 < level < np.inf and radius > 0 and gain.shape[1] > 1):
+    def _gains(self, rows: Mat, is_near: Mask, radius: float, memory: Memory, task: Task, block: slice) -> Row | None:
+        """Return each neighbour's decrease (k,) of the loss, relative to the local loss, or -1 if it is far.
+
+        The result is None if this round's validation rows allow no comparison.
+        """
+        split = _turn(memory)
+        relative_gains = np.full(len(is_near), -1.0, like=rows)
+        near_indices = np.flatnonzero(on_any_node(is_near))
+        centre = memory.halves[split - 1] if split else memory.anchor
+        evaluate_losses = _on_half(task, 2 - split) if split else task.held_out_losses
+        gain, centre_loss = gains(centre, rows, 1 + near_indices, radius, block, evaluate_losses)
+        if not (0 < centre_loss < np.inf and radius > 0 and gain.shape[1] > 1):
             return None
-        relative[judged] = np.clip(lower_mean(gain, self.margin) / level, -1.0, 1.0)
-        relative[np.isnan(relative) | ~near] = -1.0
-        return relative
+        relative_gains[near_indices] = np.clip(lower_mean(gain, self.margin) / centre_loss, -1.0, 1.0)
+        relative_gains[np.isnan(relative_gains) | ~is_near] = -1.0
+        return relative_gains
 
     def _pulls(
-        self, rows: Mat, near: Mask, radius: float, memory: Memory, here: NDArray[np.int64], task: Task, block: slice
+        self,
+        rows: Mat,
+        is_near: Mask,
+        radius: float,
+        memory: Memory,
+        slots: NDArray[np.int64],
+        task: Task,
+        block: slice,
     ) -> Row:
-        """Return the neighbours' weights a (k,)."""
-        merit = np.where(near & (memory.judged[here] > self.warm_up), np.maximum(memory.record[here], 0.0), 0.0)
-        candidates = np.flatnonzero(on_any_node(merit != 0))
+        """Return the weights a (k,) of the neighbours, which are proportional to their records and capped.
+
+        A neighbour gets no weight if it is far, still in its warm-up, or harmful on the held-out rows.
+        """
+        scores = np.where(is_near & (memory.judged[slots] > self.warm_up), np.maximum(memory.record[slots], 0.0), 0.0)
+        candidates = np.flatnonzero(on_any_node(scores != 0))
         if not len(candidates):
-            return merit
+            return scores
         gain, _ = gains(rows[0], rows, 1 + candidates, radius, block, task.held_out_losses)
-        merit[candidates] = np.where(lower_mean(gain, -self.margin) >= 0, merit[candidates], 0.0)  # false for NaN too
-        total = merit.sum()
-        return choose(total > 0, np.minimum(merit / total / 2, self.most), merit)
+        scores[candidates] = np.where(lower_mean(gain, -self.margin) >= 0, scores[candidates], 0.0)  # NaN fails too.
+        total = scores.sum()
+        return choose(total > 0, np.minimum(scores / total / 2, self.most), scores)
 
 
 def _turn(memory: Memory) -> int:
-    """Return which rows judge in this round: 0 the held-out ones v, 1 and 2 a half the model learnt from the other."""
+    """Return the number of the split that evaluates the neighbours in this round.
+
+    Split 0 pairs the baseline v with the held-out rows. Splits 1 and 2 pair the model learnt from one half of the
+    training rows with the other half.
+    """
     return memory.rounds % 3 if len(memory.halves) else 0
 
 
-def _on_half(task: Task, which: int) -> Judge:
-    """Return the losses on one half of the training rows as a function of models."""
-    halved = cast(Halving, task)
-    return lambda models: halved.half_losses(models, which)
+def _on_half(task: Task, half: int) -> Judge:
+    """Return a function that computes the losses of models on one half of the training rows."""
+    halving_task = cast(Halving, task)
+    return lambda models: halving_task.half_losses(models, half)
 
 
-def _record_gains(memory: Memory, here: NDArray[np.int64], gain: Row | None, nu: float) -> Memory:
-    """Return the memory with this round's gains of the neighbours at the places ``here``."""
+def _record_gains(memory: Memory, slots: NDArray[np.int64], gain: Row | None, nu: float) -> Memory:
+    """Return the memory with this round's gains added to the moving averages of the neighbours in ``slots``."""
     if gain is None:
         return memory
-    record, judged = memory.record.copy(), memory.judged.copy()
-    fresh = np.where(judged[here] > 0, nu, 1.0)
-    record[here] = (1 - fresh) * record[here] + fresh * gain
-    judged[here] += 1
-    return memory._replace(record=record, judged=judged)
+    record, evaluation_counts = memory.record.copy(), memory.judged.copy()
+    update_weights = np.where(evaluation_counts[slots] > 0, nu, 1.0)
+    record[slots] = (1 - update_weights) * record[slots] + update_weights * gain
+    evaluation_counts[slots] += 1
+    return memory._replace(record=record, judged=evaluation_counts)
 
 
 def _width(memory: Memory, task: Task) -> float:
-    """Return q, the error that local data leave over the distance of the two models learnt from halves."""
+    """Return the factor q, the estimated error of the baseline over the distance of the two half-data models."""
     if not task.held_out_rows:
         return 1.0
-    middle = memory.halves.mean(axis=0, keepdims=True)
-    models = np.concatenate((memory.anchor[None], memory.halves, middle))
-    here, first, second, between = task.held_out_losses(models).mean(axis=1)
-    bend, gap = first + second - 2 * between, here - task.loss(memory.anchor)
-    width = either(gap < 2 * bend * _WIDEST**2, number(np.sqrt(gap / (2 * bend))), _WIDEST)
-    return either(gap > 2 * bend, width, 1.0)  # The condition is false for NaN too.
+    midpoint = memory.halves.mean(axis=0, keepdims=True)
+    models = np.concatenate((memory.anchor[None], memory.halves, midpoint))
+    anchor_loss, first_loss, second_loss, midpoint_loss = task.held_out_losses(models).mean(axis=1)
+    curvature, generalisation_gap = first_loss + second_loss - 2 * midpoint_loss, anchor_loss - task.loss(memory.anchor)
+    widening = either(
+        generalisation_gap < 2 * curvature * _WIDEST**2, number(np.sqrt(generalisation_gap / (2 * curvature))), _WIDEST
+    )
+    return either(generalisation_gap > 2 * curvature, widening, 1.0)  # The condition is false for NaN too.
 
 
 def _into_ball(value: Vec, centre: Vec, radius: float) -> Vec:

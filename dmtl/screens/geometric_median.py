@@ -1,4 +1,4 @@
-"""The geometric median, smoothed."""
+"""The smoothed geometric median."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class GeometricMedian(Screen):
             raise ConfigError(f"'geometric-median' has steps={self.steps}. steps is a number of steps, at least 1.")
 
     def capacity(self, neighbours: int) -> int:
-        """Return half of them, rounded down."""
+        """Return half the number of neighbours, rounded down."""
         return neighbours // 2
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
@@ -59,27 +59,27 @@ class GeometricMedian(Screen):
         return Bound((2 * (m - 1 - b) + (m - b) * self.nu / 2) / (m - 2 * b)) if b <= self.capacity(m - 1) else None
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        product = gram(rows)
-        lengths = np.sqrt(np.diagonal(product)[1:])
+        gram_matrix = gram(rows)
+        lengths = np.sqrt(np.diagonal(gram_matrix)[1:])
         nu = self.nu * number(np.sort(lengths)[(len(lengths) - 1) // 2]) if len(lengths) else 0.0
         if nu == 0:
             trust = (lengths == 0).astype(np.float64)
             return Mixed(take_row(rows), trust, (), codes(trust, Status.FAR))
-        factors = _weiszfeld(product, nu, self.steps)
+        factors = _weiszfeld(gram_matrix, nu, self.steps)
         trust = np.minimum(factors[1:] * len(rows), 1.0)
         return Mixed(combined(rows, factors), trust, (), codes(trust, Status.FAR))
 
 
-def _weiszfeld(product: NDArray[np.float64], nu: float, steps: int) -> NDArray[np.float64]:
-    """Return the factors (m,) of the rows in the median.
+def _weiszfeld(gram_matrix: NDArray[np.float64], nu: float, steps: int) -> NDArray[np.float64]:
+    """Return the weights (m,) that express the geometric median as a combination of the rows.
 
-    ``product`` (m, m) are the inner products of the differences from the first row.
+    ``gram_matrix`` (m, m) holds the inner products of the rows' differences from the first row.
     """
-    one = np.eye(len(product))
-    factors: NDArray[np.float64] = one[0]
+    identity = np.eye(len(gram_matrix))
+    factors: NDArray[np.float64] = identity[0]
     for _ in range(steps):
-        offsets = factors - one  # row i is z - x_i; |z|^2 - 2 z x_i + |x_i|^2 would lose digits next to a row
-        lengths = np.sqrt(np.maximum(np.vecdot(offsets @ product, offsets), 0.0))
+        offsets = factors - identity  # Row i is z - x_i. Expanding the square would lose digits near x_i.
+        lengths = np.sqrt(np.maximum(np.vecdot(offsets @ gram_matrix, offsets), 0.0))
         factors = 1 / np.maximum(nu, lengths)
         factors /= factors.sum()
     return factors

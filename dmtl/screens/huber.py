@@ -42,7 +42,7 @@ class Huber(Screen):
             raise ConfigError(f"'huber' has tau={self.tau}. tau is a distance, at least 0.")
 
     def capacity(self, neighbours: int) -> int:
-        """Return all of them if tau is finite."""
+        """Return the number of neighbours if tau is finite, or else 0."""
         return neighbours if self.tau < np.inf else 0
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:

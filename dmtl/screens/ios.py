@@ -50,14 +50,16 @@ class IOS(Budgeted):
         f = self.feasible(len(rows) - 1)
         if f == 0:
             return Mixed(weighted_sum(weights, rows, output_buffer(rows))[0], np.ones(len(rows) - 1))
-        capped = _cap_weights(weights)
-        share = without_outliers(squares(rows), capped, f, first=1)
-        used = capped * share
-        return Mixed(combined(rows, used / used.sum()), share[1:], (), codes(share[1:], Status.FAR))
+        capped_weights = _cap_weights(weights)
+        share = without_outliers(squares(rows), capped_weights, f, first=1)
+        effective_weights = capped_weights * share
+        return Mixed(
+            combined(rows, effective_weights / effective_weights.sum()), share[1:], (), codes(share[1:], Status.FAR)
+        )
 
 
 def _cap_weights(weights: Vec) -> NDArray[np.float64]:
-    """Return the weights with those of neighbours capped at 1 / m; the local vector has the rest."""
-    capped = np.minimum(weights, 1 / len(weights), dtype=np.float64)
-    capped[0] = 1 - capped[1:].sum()
-    return capped
+    """Return the m weights with each neighbour's capped at 1 / m. The local vector gets the remainder."""
+    capped_weights = np.minimum(weights, 1 / len(weights), dtype=np.float64)
+    capped_weights[0] = 1 - capped_weights[1:].sum()
+    return capped_weights

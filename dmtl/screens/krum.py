@@ -1,4 +1,4 @@
-"""Krum."""
+"""Krum, which selects the vector that is closest to its nearest other vectors."""
 
 from __future__ import annotations
 
@@ -47,13 +47,18 @@ class Krum(Budgeted):
         return mean_of(rows, smallest(scores(squares(rows), self.feasible(len(rows) - 1)), 1))
 
 
-def scores(distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
-    """Return Krum's scores (m,) for the squared distances (m, m)."""
-    nearest = np.sort(distances, axis=1)[:, 1 : 1 + max(len(distances) - f - 2, 1)]  # the first is the row itself
-    total: NDArray[np.float64] = nearest.sum(axis=1)
+def scores(squared_distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
+    """Return Krum's scores (m,), each the sum of a row's squared distances to its m - f - 2 nearest other rows.
+
+    ``squared_distances`` has shape (m, m). At least one distance counts.
+    """
+    nearest_squares = np.sort(squared_distances, axis=1)[
+        :, 1 : 1 + max(len(squared_distances) - f - 2, 1)
+    ]  # Index 0 is the row itself.
+    total: NDArray[np.float64] = nearest_squares.sum(axis=1)
     return total
 
 
 def krum_ratio(m: int, f: int) -> float:
-    """Return sqrt((m - f - 2) / (m - 2f - 1)), at least 1 over 1: see the bound of ``Krum``."""
+    """Return the term sqrt((m - f - 2) / (m - 2f - 1)) of Krum's bound, with both counts raised to at least 1."""
     return sqrt(max(m - f - 2, 1) / max(m - 2 * f - 1, 1))

@@ -1,4 +1,4 @@
-"""Weights from accumulated losses on local data."""
+"""A screen that weights neighbours by the accumulated losses of their models on local data."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ from dmtl.screens._status import codes
 __all__ = ["LossWeighted", "Memory"]
 
 _WORST = 10.0
-"""a loss beyond this many local ones counts as that, so that one bad message does not exclude a neighbour for ever"""
+"""The cap on a loss, in multiples of the local one, so that one bad message does not exclude a neighbour for ever."""
 _FLOOR = 0.1
-"""an accumulated loss below this share of the local one counts as that, so that no weight is above ten times it"""
+"""The floor of an accumulated loss, as a share of the local one, so that no weight exceeds ten local weights."""
 
 
 class Memory(NamedTuple):
-    """Accumulated losses."""
+    """The state of the screen, which holds moving averages of the losses."""
 
     sources: NDArray[np.int64]
-    """(k,) the neighbours' ranks, ascending"""
+    """(k,) The neighbours' ranks, in ascending order."""
     phi: NDArray[np.float64]
-    """(1 + k,) accumulated losses, the local one first; meaningless before the first message"""
+    """(1 + k,) The accumulated losses, with the local one first. An entry is meaningless before its first message."""
     rounds: NDArray[np.int64]
-    """(1 + k,) number of rounds that they accumulate"""
+    """(1 + k,) The number of rounds that each entry of ``phi`` has accumulated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,11 +80,11 @@ class LossWeighted(Screen):
 
     @property
     def needs_held_out(self) -> bool:
-        """Whether it judges on held-out rows."""
+        """Whether the screen evaluates models on held-out rows."""
         return self.held_out
 
     def capacity(self, neighbours: int) -> int:
-        """Return all of them: the loss is bounded, not the distance."""
+        """Return the number of neighbours. All may be Byzantine, but only the loss is bounded, not the distance."""
         return neighbours
 
     def init(self, task: Task, view: View) -> Memory:
@@ -93,11 +93,11 @@ class LossWeighted(Screen):
 
     def __call__(self, rows: Mat, weights: Vec, memory: Memory, task: Task, view: View) -> Mixed:
         loss = losses(rows, task, view, self.held_out)
-        here = np.concatenate(([0], 1 + places(memory.sources, view)))
-        memory = self._accumulate(memory, here, loss)
-        phi = memory.phi[here]
-        kept = (phi[1:] <= phi[0]) & (loss[1:] <= self.worst * loss[0]) & np.isfinite(loss[0])
-        trust, factors = kept.astype(np.float64), self._weights(phi, kept)
+        slots = np.concatenate(([0], 1 + places(memory.sources, view)))
+        memory = self._accumulate(memory, slots, loss)
+        phi = memory.phi[slots]
+        is_kept = (phi[1:] <= phi[0]) & (loss[1:] <= self.worst * loss[0]) & np.isfinite(loss[0])
+        trust, factors = is_kept.astype(np.float64), self._weights(phi, is_kept)
         return Mixed(
             weighted_sum(factors.astype(rows.dtype), rows, output_buffer(rows))[0],
             trust,
@@ -105,19 +105,22 @@ class LossWeighted(Screen):
             codes(trust, Status.USELESS),
         )
 
-    def _accumulate(self, memory: Memory, here: NDArray[np.int64], loss: NDArray[np.float64]) -> Memory:
-        """Return the memory with this round's losses of the rows at the places ``here``."""
-        if not np.isfinite(loss[0]):  # no neighbour is used then, and there is no loss to compare with
+    def _accumulate(self, memory: Memory, slots: NDArray[np.int64], loss: NDArray[np.float64]) -> Memory:
+        """Return the memory with this round's ``loss`` added to the moving averages at the indices ``slots``."""
+        if not np.isfinite(loss[0]):  # There is no loss to compare with, and no neighbour is used.
             return memory
         phi, rounds = memory.phi.copy(), memory.rounds.copy()
-        nu = np.where(rounds[here] > 0, self.nu, 1.0)
-        phi[here] = (1 - nu) * phi[here] + nu * np.minimum(loss, _WORST * loss[0])
-        rounds[here] += 1
+        nu = np.where(rounds[slots] > 0, self.nu, 1.0)
+        phi[slots] = (1 - nu) * phi[slots] + nu * np.minimum(loss, _WORST * loss[0])
+        rounds[slots] += 1
         return Memory(memory.sources, phi, rounds)
 
-    def _weights(self, phi: NDArray[np.float64], kept: Mask) -> NDArray[np.float64]:
-        """Return a (1 + k,), in proportion to 1 / phi and capped; the local vector has the rest."""
-        ratio = np.zeros(len(kept))
-        ratio[kept] = 1.0 if phi[0] == 0 else phi[0] / np.maximum(phi[1:][kept], _FLOOR * phi[0])
+    def _weights(self, phi: NDArray[np.float64], is_kept: Mask) -> NDArray[np.float64]:
+        """Return weights (1 + k,) that are proportional to 1 / phi and capped for the kept neighbours.
+
+        The other neighbours get no weight, and the local vector gets the remainder.
+        """
+        ratio = np.zeros(len(is_kept))
+        ratio[is_kept] = 1.0 if phi[0] == 0 else phi[0] / np.maximum(phi[1:][is_kept], _FLOOR * phi[0])
         a = np.minimum(ratio / (1 + ratio.sum()), self.most)
         return np.concatenate(([1 - a.sum()], a))

@@ -18,7 +18,7 @@ from dmtl.screens._gram import SLACK, mean_of, squares
 __all__ = ["MDA", "tightest"]
 
 MOST = 12
-"""largest f: each unit may double the time of the search"""
+"""The largest allowed f. Each increase by one may double the time of the search."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,62 +58,64 @@ class MDA(Budgeted):
         return mean_of(rows, tightest(squares(rows), self.feasible(len(rows) - 1)))
 
 
-def tightest(distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
-    """Return the share (m,) of the sets of m - f rows with the smallest diameter that contain each row.
+def tightest(squared_distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
+    """Return, for each row, the share (m,) of the minimum-diameter subsets of m - f rows that contain it.
 
-    ``distances`` (m, m) are squared.
+    ``squared_distances`` has shape (m, m).
     """
-    all_rows = (1 << len(distances)) - 1
-    lengths = np.unique(distances)
-    low, high = 0, len(lengths) - 1
+    all_rows = (1 << len(squared_distances)) - 1
+    diameters = np.unique(squared_distances)
+    low, high = 0, len(diameters) - 1
     while low < high:
         middle = (low + high) // 2
-        if next(_ways(_beyond(distances, lengths[middle]), all_rows, f), None) is None:
+        if next(_ways(_beyond(squared_distances, diameters[middle]), all_rows, f), None) is None:
             low = middle + 1
         else:
             high = middle
-    return _shares(_ways(_beyond(distances, lengths[low] * (1 + SLACK)), all_rows, f), len(distances))
+    return _shares(_ways(_beyond(squared_distances, diameters[low] * (1 + SLACK)), all_rows, f), len(squared_distances))
 
 
-def _beyond(distances: NDArray[np.float64], limit: float) -> list[int]:
-    """Return for each row the set of rows farther than ``limit``, as bits."""
-    packed = np.packbits(distances > limit, axis=1, bitorder="little")
-    return [int.from_bytes(line.tobytes(), "little") for line in packed]
+def _beyond(squared_distances: NDArray[np.float64], limit: float) -> list[int]:
+    """Return for each row a bit mask of the rows whose squared distance from it exceeds ``limit``."""
+    bit_rows = np.packbits(squared_distances > limit, axis=1, bitorder="little")
+    return [int.from_bytes(bit_row.tobytes(), "little") for bit_row in bit_rows]
 
 
-def _ways(far: list[int], free: int, drops: int, kept: int = 0) -> Iterator[tuple[int, int, int]]:
-    """Yield all ways to drop ``drops`` of the rows ``free`` so that no two remaining rows are far from each other.
+def _ways(far_rows: list[int], free_rows: int, drops: int, kept_rows: int = 0) -> Iterator[tuple[int, int, int]]:
+    """Yield all ways to drop ``drops`` of the rows in ``free_rows`` so that no two remaining rows are far apart.
 
-    They come in bundles (kept, free, drops): the rows ``kept`` stay, and any ``drops`` of the free ones may be dropped.
+    Sets of rows are bit masks, and ``far_rows`` has the set of far rows for each row. The ways come in families (kept,
+    free, drops), in which the kept rows stay and any ``drops`` of the free rows may be dropped.
     """
-    partners = {row: (far[row] & free).bit_count() for row in _members(free)}
-    worst = max(partners, key=partners.__getitem__, default=0)
-    most = partners.get(worst, 0)
-    if sum(partners.values()) > 2 * drops * most:
-        return  # one drop removes at most `most` far pairs
-    if most == 0:
-        if drops <= len(partners):
-            yield kept, free, drops
+    degrees = {row: (far_rows[row] & free_rows).bit_count() for row in _members(free_rows)}
+    pivot = max(degrees, key=degrees.__getitem__, default=0)
+    max_degree = degrees.get(pivot, 0)
+    if sum(degrees.values()) > 2 * drops * max_degree:
+        return  # One drop removes at most ``max_degree`` far pairs.
+    if max_degree == 0:
+        if drops <= len(degrees):
+            yield kept_rows, free_rows, drops
         return
-    rest = free & ~(1 << worst)
-    yield from _ways(far, rest, drops - 1, kept)
-    if most <= drops:  # the way that keeps the worst row drops all its partners
-        yield from _ways(far, rest & ~far[worst], drops - most, kept | 1 << worst)
+    rows_without_pivot = free_rows & ~(1 << pivot)
+    yield from _ways(far_rows, rows_without_pivot, drops - 1, kept_rows)
+    if max_degree <= drops:  # Keeping the pivot means dropping all rows that are far from it.
+        yield from _ways(far_rows, rows_without_pivot & ~far_rows[pivot], drops - max_degree, kept_rows | 1 << pivot)
 
 
 def _members(rows: int) -> Iterator[int]:
+    """Return an iterator over the row indices in the bit mask ``rows``."""
     return (row for row in range(rows.bit_length()) if rows >> row & 1)
 
 
-def _shares(bundles: Iterator[tuple[int, int, int]], m: int) -> NDArray[np.float64]:
-    """Return the share (m,) of all ways that keep each row."""
-    total, stays = 0, [0] * m
-    for kept, free, drops in bundles:
-        size = free.bit_count()
-        ways = comb(size, drops)
-        total += ways
-        for row in _members(kept):
-            stays[row] += ways
-        for row in _members(free):
-            stays[row] += ways * (size - drops) // size
-    return np.array([ways / total for ways in stays])
+def _shares(families: Iterator[tuple[int, int, int]], m: int) -> NDArray[np.float64]:
+    """Return, for each row, the share (m,) of the subsets from ``_enumerate_covers`` that keep it."""
+    total, kept_counts = 0, [0] * m
+    for kept_rows, free_rows, drops in families:
+        size = free_rows.bit_count()
+        subset_count = comb(size, drops)
+        total += subset_count
+        for row in _members(kept_rows):
+            kept_counts[row] += subset_count
+        for row in _members(free_rows):
+            kept_counts[row] += subset_count * (size - drops) // size
+    return np.array([subset_count / total for subset_count in kept_counts])

@@ -33,7 +33,7 @@ class Median(Screen):
     _keeps_range = True
 
     def capacity(self, neighbours: int) -> int:
-        """Return half of them, rounded down."""
+        """Return half the number of neighbours, rounded down."""
         return neighbours // 2
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:

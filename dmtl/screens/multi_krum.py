@@ -1,4 +1,4 @@
-"""Multi-Krum."""
+"""Multi-Krum, which averages the vectors with the best Krum scores."""
 
 from __future__ import annotations
 

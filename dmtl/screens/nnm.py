@@ -42,7 +42,7 @@ class NNM(PreScreen):
             raise ConfigError(f"'nnm' has f={self.f}. f is the number of Byzantine neighbours, at least 0.")
 
     def least_neighbours(self) -> int:
-        """Return 2f: more than half of the 1 + k vectors are honest."""
+        """Return 2f, so that more than half of the 1 + k vectors are honest."""
         return 2 * self.f
 
     def _count_confined(self, neighbours: int) -> int:
@@ -56,7 +56,7 @@ class NNM(PreScreen):
         mixing = smallest(squares(rows), count) / count
         mixing[0] = 0.0
         mixing[0, 0] = 1.0
-        # Vectors with the same nearest ones are one vector: computed apart they may differ in the last digit, and then
-        # the next screen would choose between them by it.
-        sets, which = np.unique(mixing, axis=0, return_inverse=True)
-        return multiply_rows(sets.astype(rows.dtype), rows, which.ravel())
+        # Rows with the same nearest neighbours are computed once. Computed separately, they could differ in the last
+        # digit, and the next screen would choose between them by that digit.
+        unique_mixings, inverse_indices = np.unique(mixing, axis=0, return_inverse=True)
+        return multiply_rows(unique_mixings.astype(rows.dtype), rows, inverse_indices.ravel())

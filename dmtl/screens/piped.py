@@ -1,4 +1,4 @@
-"""Pre-screens before a screen."""
+"""A pipeline of pre-screens that ends with a screen."""
 
 from __future__ import annotations
 
@@ -23,34 +23,34 @@ _CHUNK_LENGTH = 2**17
 class Piped(Screen):
     """Pre-screens one after another and then a screen, as in ``nnm:f=2+trimmed-mean:b=2``.
 
-    value = screen(pre_n(.. pre_1(rows))). The trust is the screen's in the rows that reach it. Neighbours whose rows
-    were merged share the trust in the merged row. It is 0 for a neighbour whose row a pre-screen replaced by the local
-    vector: that is how a pre-screen rejects.
+    value = screen(pre_n(.. pre_1(rows))). A neighbour's trust is that of the final screen in the neighbour's row.
+    Neighbours whose rows were merged share the trust in the merged row. The trust is 0 if a pre-screen rejected the
+    neighbour, which it does by replacing the row with the local vector.
     """
 
     pre: tuple[PreScreen, ...]
-    """maps of the rows, in the order in which they are applied"""
+    """The pre-screens, in the order in which they transform the rows."""
     screen: Screen
-    """combines the resulting rows"""
+    """The screen that aggregates the transformed rows."""
 
     @property
     def needs_held_out(self) -> bool:
-        """Whether one of the parts judges by data."""
+        """Whether any stage evaluates models on held-out rows."""
         return any(part.needs_held_out for part in (self.screen, *self.pre))
 
     @property
     def judges(self) -> bool:
-        """Whether one of the parts computes losses."""
+        """Whether any stage computes losses."""
         return any(part.judges for part in (self.screen, *self.pre))
 
     @property
     def needs_byzantine(self) -> bool:
-        """Whether one of the parts is an oracle."""
+        """Whether any stage is an oracle that must be given the Byzantine ranks."""
         return any(part.needs_byzantine for part in (self.screen, *self.pre))
 
     @property
     def anchored(self) -> bool:
-        """Whether the screen is."""
+        """Whether the final screen keeps its result near a point that no message can move."""
         return self.screen.anchored
 
     @property
@@ -58,36 +58,38 @@ class Piped(Screen):
         return self.screen._starts_alone
 
     def least_neighbours(self) -> int:
-        """Return as many as the most demanding part needs of the rows that the parts before it leave."""
-        needed = self.screen.least_neighbours()
+        """Return the smallest number of neighbours that leaves every stage enough rows."""
+        min_rows = self.screen.least_neighbours()
         for part in reversed(self.pre):
-            needed = max(part.least_neighbours(), bisect_left(range(maxsize), needed, key=part.left))
-        return needed
+            min_rows = max(part.least_neighbours(), bisect_left(range(maxsize), min_rows, key=part.left))
+        return min_rows
 
     def most_neighbours(self) -> int:
-        """Return as many as leave no more rows than the screen takes."""
-        most = self.screen.most_neighbours()
-        if most == maxsize:
+        """Return the largest number of neighbours that leaves no more rows than the final screen accepts."""
+        max_rows = self.screen.most_neighbours()
+        if max_rows == maxsize:
             return maxsize
         for part in reversed(self.pre):
-            most = bisect_right(range(maxsize), most, key=part.left) - 1
-        return most
+            max_rows = bisect_right(range(maxsize), max_rows, key=part.left) - 1
+        return max_rows
 
     def lacks(self, task: Task, halves: bool) -> str:
-        """Return what the screen lacks."""
+        """Describe what the final screen needs and the task does not offer, or return an empty string."""
         return self.screen.lacks(task, halves)
 
     def capacity(self, neighbours: int) -> int:
-        """Return the largest capacity of a part among the rows that the parts before it leave."""
-        largest = 0
-        confined = neighbours
+        """Return the largest capacity of any stage, given the number of rows that reach that stage."""
+        max_capacity = 0
+        confined_count = neighbours
         for part in self.pre:
-            largest = max(largest, min(confined, part.capacity(neighbours)))
-            confined = min(confined, part._count_confined(neighbours))
+            max_capacity = max(max_capacity, min(confined_count, part.capacity(neighbours)))
+            confined_count = min(confined_count, part._count_confined(neighbours))
             neighbours = part.left(neighbours)
         # A screen that bounds any number of attackers does not need honest rows.
-        last = self.screen.capacity(neighbours)
-        return max(largest, last if last >= neighbours else min(confined, last))
+        screen_capacity = self.screen.capacity(neighbours)
+        return max(
+            max_capacity, screen_capacity if screen_capacity >= neighbours else min(confined_count, screen_capacity)
+        )
 
     def _range_capacity(self, neighbours: int) -> int:
         for part in self.pre:
@@ -103,67 +105,80 @@ class Piped(Screen):
         return self.screen._holds_with(rows, neighbours, min(suspects, rows))
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
-        """Compose the bounds of the parts; None where rows are merged, because their weights are not known here."""
+        """Compose the bounds of the stages, or return None if a stage merges rows, whose weights are unknown."""
         spread, rows = 1.0, len(weights)
-        near: Bound | None = None  # on all rows, malicious ones too: then none of them has to count as malicious
+        row_bound: Bound | None = None  # It bounds all rows, even malicious ones, so all can count as honest.
         for part in self.pre:
             if part.left(rows - 1) < rows - 1:
                 return None
             if part_bound := part.bound(rows - 1, byzantine):
-                near = Bound(spread * part_bound.factor, part_bound.length)
-            elif near:
-                near = Bound(*(part.spread(rows) * number for number in near))
+                row_bound = Bound(spread * part_bound.factor, part_bound.length)
+            elif row_bound:
+                row_bound = Bound(*(part.spread(rows) * number for number in row_bound))
             spread *= part.spread(rows)
-        last = self.screen.bound(weights, 0 if near else byzantine, d)
-        if last is None:
+        screen_bound = self.screen.bound(weights, 0 if row_bound else byzantine, d)
+        if screen_bound is None:
             return None
-        factor, length = near or Bound(spread)
-        return Bound(last.factor * factor, last.factor * length + last.length)
+        factor, length = row_bound or Bound(spread)
+        return Bound(screen_bound.factor * factor, screen_bound.factor * length + screen_bound.length)
 
     def init(self, task: Task, view: View) -> Any:
-        """Return the state of the screen."""
+        """Return the initial state of the final screen."""
         return self.screen.init(task, view)
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        origin = np.arange(len(rows) - 1)  # the row into which each neighbour went
-        gone = np.zeros(len(rows) - 1, dtype=np.bool_)
+        row_indices = np.arange(len(rows) - 1)  # This maps each neighbour to its current row.
+        is_rejected = np.zeros(len(rows) - 1, dtype=np.bool_)
         for part in self.pre:
-            same = None if overwritable(rows) is None else _local(rows)
-            before, rows = rows, part(rows, weights, task, view)
-            into = part.groups(len(before) - 1, view)
-            if into is not None:
-                merged = np.bincount(into, weights[1:], len(rows) - 1)
-                weights, origin = np.concatenate((weights[:1], merged.astype(weights.dtype))), into[origin]
+            was_local = None if overwritable(rows) is None else _local(rows)
+            input_rows, rows = rows, part(rows, weights, task, view)
+            group_indices = part.groups(len(input_rows) - 1, view)
+            if group_indices is not None:
+                group_weights = np.bincount(group_indices, weights[1:], len(rows) - 1)
+                weights, row_indices = (
+                    np.concatenate((weights[:1], group_weights.astype(weights.dtype))),
+                    group_indices[row_indices],
+                )
             else:
-                gone |= (_find_replaced(before, rows) if same is None else _local(rows) & ~same)[origin]
-        own = overwritable(rows) if self.screen.by_coordinate else None
-        mixed = (
-            self.screen(rows, weights, memory, task, view) if own is None else self._in_place(own, weights, task, view)
+                is_rejected |= (_find_replaced(input_rows, rows) if was_local is None else _local(rows) & ~was_local)[
+                    row_indices
+                ]
+        donated_rows = overwritable(rows) if self.screen.by_coordinate else None
+        output = (
+            self.screen(rows, weights, memory, task, view)
+            if donated_rows is None
+            else self._in_place(donated_rows, weights, task, view)
         )
-        status = None if mixed.status is None else np.where(gone, np.int8(Status.FAR), mixed.status[origin])
-        return mixed._replace(trust=np.where(gone, 0.0, mixed.trust[origin]), status=status)
+        status = (
+            None if output.status is None else np.where(is_rejected, np.int8(Status.FAR), output.status[row_indices])
+        )
+        return output._replace(trust=np.where(is_rejected, 0.0, output.trust[row_indices]), status=status)
 
     def _in_place(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mixed:
-        """Apply a screen that works coordinate by coordinate to donated rows, with the output in the first of them."""
+        """Apply a coordinate-wise screen in chunks to rows that may be overwritten, with the result in row 0."""
         d, trust = rows.shape[1], np.zeros(len(rows) - 1)
-        for first in range(0, d, _CHUNK_LENGTH):
-            chunk = np.ascontiguousarray(rows[:, first : first + _CHUNK_LENGTH])
-            mixed = self.screen(chunk, weights, (), task, view)
-            rows[0, first : first + _CHUNK_LENGTH] = mixed.value
-            trust += mixed.trust * chunk.shape[1]
-        return Mixed(rows[0], trust / d, (), mixed.status)
+        for start in range(0, d, _CHUNK_LENGTH):
+            chunk = np.ascontiguousarray(rows[:, start : start + _CHUNK_LENGTH])
+            output = self.screen(chunk, weights, (), task, view)
+            rows[0, start : start + _CHUNK_LENGTH] = output.value
+            trust += output.trust * chunk.shape[1]
+        return Mixed(rows[0], trust / d, (), output.status)
 
 
 def _local(rows: Mat) -> Mask:
-    """Return (k,) which of the neighbours' rows equal the local one."""
-    cuts = list(tiles(rows.shape[1]))
-    return np.array([all(np.array_equal(row[tile], rows[0, tile]) for tile in cuts) for row in rows[1:]], np.bool_)
+    """Return a mask (k,) of the neighbours whose rows equal the local one."""
+    column_slices = list(tiles(rows.shape[1]))
+    return np.array(
+        [all(np.array_equal(row[tile], rows[0, tile]) for tile in column_slices) for row in rows[1:]], np.bool_
+    )
 
 
-def _find_replaced(received: Mat, mapped: Mat) -> Mask:
-    """Return the neighbours (k,) whose row is now the local vector and was not before."""
-    local = mapped[0]
-    gone: Mask = mapped[1:, 0] == local[0]  # one column rules out almost all of the others
-    for row in np.flatnonzero(gone):
-        gone[row] = np.array_equal(mapped[1 + row], local) and not np.array_equal(received[1 + row], local)
-    return gone
+def _find_replaced(input_rows: Mat, output_rows: Mat) -> Mask:
+    """Return a mask (k,) of the neighbours whose rows a pre-screen has replaced by the local vector."""
+    local_row = output_rows[0]
+    is_replaced: Mask = output_rows[1:, 0] == local_row[0]  # One column rules out almost all other rows.
+    for row in np.flatnonzero(is_replaced):
+        is_replaced[row] = np.array_equal(output_rows[1 + row], local_row) and not np.array_equal(
+            input_rows[1 + row], local_row
+        )
+    return is_replaced

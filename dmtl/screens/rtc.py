@@ -54,7 +54,7 @@ class RTC(Budgeted):
         return graph.dropping_farthest()
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        distance, drop = distances(rows), budget_weight(weights[1:], self.b)
-        share = without_farthest(distance, weights[1:], drop)
-        tau = radius(distance, weights[1:] * share, drop)
+        distance, dropped_weight = distances(rows), budget_weight(weights[1:], self.b)
+        share = without_farthest(distance, weights[1:], dropped_weight)
+        tau = radius(distance, weights[1:] * share, dropped_weight)
         return clipped_average(rows, weights, share * clip_shares(distance, tau))

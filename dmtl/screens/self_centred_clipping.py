@@ -75,7 +75,7 @@ class SelfCentredClipping(Budgeted):
 
     @property
     def needs_byzantine(self) -> bool:
-        """Whether it is the oracle."""
+        """Whether the screen is the oracle, which must be given the Byzantine ranks."""
         return self.oracle
 
     @property
@@ -83,11 +83,11 @@ class SelfCentredClipping(Budgeted):
         return self.tau is None and not self.oracle
 
     def least_neighbours(self) -> int:
-        """Return b + 1 with an adaptive tau, else 0."""
+        """Return b + 1 if tau is adaptive and b is positive, or else 0."""
         return Budgeted.least_neighbours(self) if self._adaptive else 0
 
     def capacity(self, neighbours: int) -> int:
-        """Return b with an adaptive tau, all with a finite one, and all but one with the oracle."""
+        """Return b for an adaptive tau, all neighbours for a finite tau, and all but one for the oracle."""
         if self._adaptive:
             return Budgeted.capacity(self, neighbours)
         if self.tau is None:
@@ -99,7 +99,7 @@ class SelfCentredClipping(Budgeted):
         return self.oracle or Budgeted._holds_with(self, rows, neighbours, suspects)
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
-        """Return a length with a finite tau, else a factor."""
+        """Return an absolute bound for a finite tau, or a bound relative to the honest distances without tau."""
         if self.tau is None:
             return Budgeted.bound(self, weights, byzantine, d)
         return Bound(0.0, self.tau * neighbour_weight(weights)) if self.tau < np.inf else None
@@ -130,5 +130,5 @@ def _practical_radius(distance: NDArray[np.float64], weights: Vec, b: int) -> fl
 
 def _oracle_radius(distance: NDArray[np.float64], weights: Vec, view: View) -> float:
     """Return the paper's theoretical radius, which depends on the Byzantine ranks."""
-    byzantine = np.array([source in view.colluders for source in view.sources], dtype=np.bool_)
-    return radius(distance, np.where(byzantine, 0.0, weights), float(weights[byzantine].sum(dtype=np.float64)))
+    is_byzantine = np.array([source in view.colluders for source in view.sources], dtype=np.bool_)
+    return radius(distance, np.where(is_byzantine, 0.0, weights), float(weights[is_byzantine].sum(dtype=np.float64)))

@@ -1,4 +1,4 @@
-"""SketchGuard: local similarity of sketches."""
+"""SketchGuard, which accepts neighbours by the similarity of their sketches to the local one."""
 
 from __future__ import annotations
 
@@ -65,28 +65,28 @@ class SketchGuard(Screen):
             raise ConfigError(f"'sketch-guard' has e={self.e}. e is a relative error, at least 0 and below 1.")
 
     def capacity(self, neighbours: int) -> int:
-        """Return all of them."""
+        """Return the number of neighbours, because all of them may be Byzantine."""
         return neighbours
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        near = limit(self.gamma, self.kappa, self.stop, view)
-        accepted = np.ones(len(rows) - 1, dtype=np.bool_)
+        relative_limit = limit(self.gamma, self.kappa, self.stop, view)
+        is_accepted = np.ones(len(rows) - 1, dtype=np.bool_)
         if rows.shape[1] > self.width:
-            size = np.linalg.norm(sketches(rows, self.width, view.rng(Purpose.SCREEN)), axis=1)
-            accepted = size[1:] <= near * np.sqrt((1 + self.e) / (1 - self.e)) * size[0]
-        passed = np.flatnonzero(accepted)
-        if len(passed):
-            accepted[passed] = lengths(rows[1 + passed], rows[0]) <= near * length(rows[0])
-        return alpha_mean(rows, weights, accepted, self.alpha)
+            sketch_norms = np.linalg.norm(sketches(rows, self.width, view.rng(Purpose.SCREEN)), axis=1)
+            is_accepted = sketch_norms[1:] <= relative_limit * np.sqrt((1 + self.e) / (1 - self.e)) * sketch_norms[0]
+        candidates = np.flatnonzero(is_accepted)
+        if len(candidates):
+            is_accepted[candidates] = lengths(rows[1 + candidates], rows[0]) <= relative_limit * length(rows[0])
+        return alpha_mean(rows, weights, is_accepted, self.alpha)
 
 
 def sketches(rows: Mat, width: int, rng: np.random.Generator) -> NDArray[np.float64]:
-    """Return the sketches (1 + k, width) of the local vector and of the neighbours' differences from it."""
-    short = np.zeros((len(rows), width))
+    """Return count sketches (1 + k, width) of the local vector and of the neighbours' differences from it."""
+    sketch_rows = np.zeros((len(rows), width))
     for tile in tiles(rows.shape[1]):
-        local = rows[0, tile].astype(np.float64)
-        bucket, sign = rng.integers(width, size=len(local)), 2.0 * rng.integers(2, size=len(local)) - 1.0
-        short[0] += np.bincount(bucket, sign * local, width)
+        local_tile = rows[0, tile].astype(np.float64)
+        bucket, sign = rng.integers(width, size=len(local_tile)), 2.0 * rng.integers(2, size=len(local_tile)) - 1.0
+        sketch_rows[0] += np.bincount(bucket, sign * local_tile, width)
         for row in range(1, len(rows)):
-            short[row] += np.bincount(bucket, sign * (rows[row, tile] - local), width)
-    return short
+            sketch_rows[row] += np.bincount(bucket, sign * (rows[row, tile] - local_tile), width)
+    return sketch_rows

@@ -20,9 +20,9 @@ from dmtl.screens.mda import tightest
 __all__ = ["SMEA"]
 
 MOST = 2_500_000
-"""largest number of sets times squared size of a set: a round then takes a tenth or two of a second"""
+"""The limit on the number of subsets times their squared size. At this limit a round takes 0.1 to 0.2 seconds."""
 _TOGETHER = 256
-"""sets whose eigenvalues are computed in one call"""
+"""The number of subsets whose eigenvalues are computed in one call."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,65 +73,75 @@ class SMEA(Budgeted):
 
 
 def _work(m: int, f: int) -> int:
-    """Return the number of sets of m - f rows times the squared size of one, or ``MOST`` + 1 where it is far larger."""
-    if min(f, m - f) > MOST.bit_length():  # comb(m, f) is at least 2^min(f, m - f), and would take long to compute
+    """Return the number of subsets of m - f rows times their squared size, or ``MOST`` + 1 if that is far larger."""
+    if min(f, m - f) > MOST.bit_length():  # Then comb(m, f) >= 2^min(f, m - f) is too large, and slow to compute.
         return MOST + 1
     return comb(m, f) * (m - f) ** 2
 
 
-def _flattest(distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
-    """Return the share (m,) of the sets of m - f rows with the smallest spread that contain each row.
+def _flattest(squared_distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
+    """Return, for each row, the share (m,) of the best subsets of m - f rows that contain it.
 
-    ``distances`` (m, m) are squared.
+    A subset is best if it minimises the largest eigenvalue of its scatter matrix. ``squared_distances`` has shape (m,
+    m).
     """
-    m = len(distances)
-    sets = _sets(m, m - f)
-    inside = np.zeros((len(sets), m))
-    np.put_along_axis(inside, sets, 1.0, axis=1)
-    traces = _sums(inside, distances)
-    best = np.linalg.eigvalsh(_scatters(distances, sets[[np.argmin(traces)]]))[0, -1]
-    # two members at distance D spread at least D^2 / 2; without the sets that this excludes, no square overflows
-    near = np.flatnonzero(_sums(inside, distances > 2 * best * (1 + SLACK)) == 0)
-    if best > 0:
-        near = near[np.argsort(traces[near])]
-        near = near[_widest(np.minimum(distances, 3 * best) / best, sets[near]) <= 1 + SLACK]
-    share: NDArray[np.float64] = inside[near].mean(axis=0)
+    m = len(squared_distances)
+    subsets = _sets(m, m - f)
+    membership = np.zeros((len(subsets), m))
+    np.put_along_axis(membership, subsets, 1.0, axis=1)
+    traces = _sums(membership, squared_distances)
+    eigenvalue_bound = np.linalg.eigvalsh(_scatters(squared_distances, subsets[[np.argmin(traces)]]))[0, -1]
+    # Two members at distance D give an eigenvalue of at least D^2 / 2. Excluding such subsets prevents overflow.
+    candidates = np.flatnonzero(_sums(membership, squared_distances > 2 * eigenvalue_bound * (1 + SLACK)) == 0)
+    if eigenvalue_bound > 0:
+        candidates = candidates[np.argsort(traces[candidates])]
+        candidates = candidates[
+            _widest(np.minimum(squared_distances, 3 * eigenvalue_bound) / eigenvalue_bound, subsets[candidates])
+            <= 1 + SLACK
+        ]
+    share: NDArray[np.float64] = membership[candidates].mean(axis=0)
     return share
 
 
 @lru_cache(maxsize=4)
 def _sets(m: int, n: int) -> NDArray[np.intp]:
-    """Return all sets of n of m rows, one per line."""
-    flat = chain.from_iterable(combinations(range(m), n))
-    sets = np.fromiter(flat, np.intp, comb(m, n) * n).reshape(-1, n)
-    sets.flags.writeable = False
-    return sets
+    """Return all subsets of n of the indices below m, as the rows of a read-only array."""
+    indices = chain.from_iterable(combinations(range(m), n))
+    subsets = np.fromiter(indices, np.intp, comb(m, n) * n).reshape(-1, n)
+    subsets.flags.writeable = False
+    return subsets
 
 
-def _sums(inside: NDArray[np.float64], pairs: NDArray[Any]) -> NDArray[np.float64]:
-    """Return the sum of ``pairs`` (m, m) over the members of each set."""
-    sums: NDArray[np.float64] = np.vecdot(inside @ pairs, inside)
+def _sums(membership: NDArray[np.float64], pair_values: NDArray[Any]) -> NDArray[np.float64]:
+    """Return the sum of ``pair_values`` (m, m) over all pairs of members of each subset.
+
+    ``membership`` (c, m) is the indicator matrix of the c subsets.
+    """
+    sums: NDArray[np.float64] = np.vecdot(membership @ pair_values, membership)
     return sums
 
 
-def _scatters(distances: NDArray[np.float64], sets: NDArray[np.intp]) -> NDArray[np.float64]:
-    """Return the inner products (c, n, n) of the members' differences from the mean of their set."""
-    block = distances[sets[:, :, None], sets[:, None, :]]
+def _scatters(squared_distances: NDArray[np.float64], subsets: NDArray[np.intp]) -> NDArray[np.float64]:
+    """Return the Gram matrices (c, n, n) of c subsets of n rows, each centred on the mean of its subset."""
+    block = squared_distances[subsets[:, :, None], subsets[:, None, :]]
     block = block - block.mean(axis=1, keepdims=True)
     products: NDArray[np.float64] = -0.5 * (block - block.mean(axis=2, keepdims=True))
     return products
 
 
-def _widest(distances: NDArray[np.float64], sets: NDArray[np.intp]) -> NDArray[np.float64]:
-    """Return the largest eigenvalue of each set over the smallest of all; infinity for sets that a bound excludes."""
-    widest, least = np.full(len(sets), np.inf), np.inf
-    for start in range(0, len(sets), _TOGETHER):
-        scatters = _scatters(distances, sets[start : start + _TOGETHER])
-        # the largest eigenvalue is at least the sum of the squared ones over their sum
-        floor = np.sum(scatters**2, axis=(1, 2)) / np.trace(scatters, axis1=1, axis2=2)
-        open_ = np.flatnonzero(floor <= least * (1 + SLACK))
-        if len(open_):
-            widest[start + open_] = np.linalg.eigvalsh(scatters[open_])[:, -1]
-            least = min(least, widest[start + open_].min())
-    ratios: NDArray[np.float64] = widest / least
+def _widest(squared_distances: NDArray[np.float64], subsets: NDArray[np.intp]) -> NDArray[np.float64]:
+    """Return the largest eigenvalue of each subset, divided by the smallest such value among all subsets.
+
+    The ratio is infinite for subsets that a lower bound excludes.
+    """
+    top_eigenvalues, min_eigenvalue = np.full(len(subsets), np.inf), np.inf
+    for start in range(0, len(subsets), _TOGETHER):
+        grams = _scatters(squared_distances, subsets[start : start + _TOGETHER])
+        # The largest eigenvalue is at least the sum of the squared eigenvalues over the sum of the eigenvalues.
+        lower_bounds = np.sum(grams**2, axis=(1, 2)) / np.trace(grams, axis1=1, axis2=2)
+        candidates = np.flatnonzero(lower_bounds <= min_eigenvalue * (1 + SLACK))
+        if len(candidates):
+            top_eigenvalues[start + candidates] = np.linalg.eigvalsh(grams[candidates])[:, -1]
+            min_eigenvalue = min(min_eigenvalue, top_eigenvalues[start + candidates].min())
+    ratios: NDArray[np.float64] = top_eigenvalues / min_eigenvalue
     return ratios

@@ -51,21 +51,21 @@ class TV(Screen):
             raise ConfigError(f"'tv' has lam={self.lam}. lam is a finite force, at least 0.")
 
     def capacity(self, neighbours: int) -> int:
-        """Return all of them."""
+        """Return the number of neighbours, because all of them may be Byzantine."""
         return neighbours
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
         return Bound(0.0, 2 * self.lam * sqrt(d) * neighbour_weight(weights))
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        most, value = rows.dtype.type(2 * self.lam), rows[0].copy()
-        whole, used = np.zeros(len(rows) - 1), np.zeros(len(rows) - 1)
+        max_difference, value = rows.dtype.type(2 * self.lam), rows[0].copy()
+        full_norms, clipped_norms = np.zeros(len(rows) - 1), np.zeros(len(rows) - 1)
         for tile in tiles(rows.shape[1]):
-            part = rows[1:, tile] - rows[0, tile]
-            whole += np.abs(part).sum(axis=1, dtype=np.float64)
-            np.clip(part, -most, most, out=part)
-            used += np.abs(part).sum(axis=1, dtype=np.float64)
-            value[tile] += weights[1:].dot(part)
-        far, share = used < whole, np.ones(len(whole))
-        share[far] = used[far] / whole[far]
+            differences = rows[1:, tile] - rows[0, tile]
+            full_norms += np.abs(differences).sum(axis=1, dtype=np.float64)
+            np.clip(differences, -max_difference, max_difference, out=differences)
+            clipped_norms += np.abs(differences).sum(axis=1, dtype=np.float64)
+            value[tile] += weights[1:].dot(differences)
+        is_clipped, share = clipped_norms < full_norms, np.ones(len(full_norms))
+        share[is_clipped] = clipped_norms[is_clipped] / full_norms[is_clipped]
         return Mixed(value, share, (), codes(share, Status.FAR))

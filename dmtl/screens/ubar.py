@@ -1,4 +1,4 @@
-"""UBAR: nearest neighbours whose models are no worse on local data."""
+"""UBAR, which averages the nearest neighbours whose models are no worse on local data than the local one."""
 
 from __future__ import annotations
 
@@ -59,11 +59,11 @@ class UBAR(Screen):
 
     @property
     def needs_held_out(self) -> bool:
-        """Whether it judges on held-out rows."""
+        """Whether the screen evaluates models on held-out rows."""
         return self.held_out
 
     def capacity(self, neighbours: int) -> int:
-        """Return the share 1 - rho of them: with more, all of the nearest may be Byzantine."""
+        """Return the share 1 - rho of the neighbours. With more attackers, all of the nearest may be Byzantine."""
         return neighbours - self._nearest(neighbours)
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
@@ -72,26 +72,30 @@ class UBAR(Screen):
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         k = len(rows) - 1
         status = np.full(k, Status.FAR, np.int8)
-        kept = np.zeros(k, np.bool_)
+        is_kept = np.zeros(k, np.bool_)
         if k:
             distance = distances(rows)
-            near = distance <= np.partition(distance, self._nearest(k) - 1)[self._nearest(k) - 1]
-            status[near] = Status.USELESS
-            kept[near] = self._helpful(rows[np.concatenate(([True], near))], task, view)
-            status[kept] = Status.KEPT
-        trust = kept.astype(np.float64)
-        if not kept.any():
+            is_near = distance <= np.partition(distance, self._nearest(k) - 1)[self._nearest(k) - 1]
+            status[is_near] = Status.USELESS
+            is_kept[is_near] = self._helpful(rows[np.concatenate(([True], is_near))], task, view)
+            status[is_kept] = Status.KEPT
+        trust = is_kept.astype(np.float64)
+        if not is_kept.any():
             return Mixed(rows[0].copy(), trust, (), status)
-        factors = np.concatenate(([self.alpha], (1 - self.alpha) / kept.sum() * trust)).astype(rows.dtype)
+        factors = np.concatenate(([self.alpha], (1 - self.alpha) / is_kept.sum() * trust)).astype(rows.dtype)
         return Mixed(weighted_sum(factors, rows)[0], trust, (), status)
 
     def _nearest(self, k: int) -> int:
-        return ceil(self.rho * k - 1e-9)  # 0.1 * 30 is slightly more than 3
+        """Return the number of the ``k`` neighbours that the first stage keeps, which is rho k rounded up."""
+        return ceil(self.rho * k - 1e-9)  # Rounding can put the product slightly above an integer.
 
     def _helpful(self, rows: Mat, task: Task, view: View) -> Mask:
-        """Return which of ``rows[1:]`` are no worse than ``rows[0]``, (k,)."""
+        """Return a mask of the models ``rows[1:]`` whose loss is finite and at most that of ``rows[0]``.
+
+        If there is none and ``fallback`` is set, the mask selects the models with the smallest finite loss.
+        """
         loss: NDArray[np.float64] = losses(rows, task, view, self.held_out)
-        kept: Mask = (loss[1:] <= loss[0]) & np.isfinite(loss[1:])
-        if self.fallback and not kept.any():
-            kept = (loss[1:] == loss[1:].min()) & np.isfinite(loss[1:])
-        return kept
+        is_kept: Mask = (loss[1:] <= loss[0]) & np.isfinite(loss[1:])
+        if self.fallback and not is_kept.any():
+            is_kept = (loss[1:] == loss[1:].min()) & np.isfinite(loss[1:])
+        return is_kept

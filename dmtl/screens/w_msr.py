@@ -47,7 +47,7 @@ class WMSR(Budgeted):
     _keeps_range = True
 
     def capacity(self, neighbours: int) -> int:
-        """Return f for any number of neighbours: with too few, the local value stays."""
+        """Return f, or the number of neighbours if that is smaller. With too few neighbours the local value stays."""
         return min(self.f, neighbours)
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
@@ -61,21 +61,26 @@ class WMSR(Budgeted):
         if k <= self.f:
             return _where_equal(rows)
         value, tally = np.empty(d, rows.dtype), Tally(rows)
-        spare = np.empty((3, tile_width(rows)), rows.dtype)
+        scratch = np.empty((3, tile_width(rows)), rows.dtype)
         for tile, (low, high) in ordered_tiles(rows, (self.f, k - 1 - self.f), first=1):
-            local, total = rows[0, tile], value[tile]
-            lowest, highest, away = spare[:, : len(local)]
-            np.minimum(low, local, out=lowest)
-            np.maximum(high, local, out=highest)
-            total[...] = local
-            part = rows[1:, tile]
-            for values, kept, weight in zip(part, tally.between(part, lowest, highest), weights[1:], strict=True):
-                np.multiply(np.subtract(values, local, out=away), kept, out=away)
-                np.add(total, np.multiply(away, weight, out=away), out=total)
+            local_tile, total = rows[0, tile], value[tile]
+            lowest, highest, difference = scratch[:, : len(local_tile)]
+            np.minimum(low, local_tile, out=lowest)
+            np.maximum(high, local_tile, out=highest)
+            total[...] = local_tile
+            neighbour_tile = rows[1:, tile]
+            for values, is_kept, weight in zip(
+                neighbour_tile, tally.between(neighbour_tile, lowest, highest), weights[1:], strict=True
+            ):
+                np.multiply(np.subtract(values, local_tile, out=difference), is_kept, out=difference)
+                np.add(total, np.multiply(difference, weight, out=difference), out=total)
         return tally.mixed(value, Status.EXTREME)
 
 
 def _where_equal(rows: Mat) -> Mixed:
-    """Return the local vector: of so few neighbours every value that differs from the local one is dropped."""
+    """Return the output for at most f neighbours, where every value that differs from the local one is dropped.
+
+    The value is the local vector, and a neighbour's trust is the share of coordinates in which it equals that vector.
+    """
     trust = np.count_nonzero(rows[1:] == rows[0], axis=1) / max(rows.shape[1], 1)
     return Mixed(rows[0].copy(), trust, (), codes(trust, Status.EXTREME))

@@ -1,4 +1,4 @@
-"""What attacks on the MPI exchange share."""
+"""The base class of attacks on the MPI exchange."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A rank that hangs."""
+"""An attack in which a rank hangs, and neither sends nor receives."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Malformed messages where ranks exchange no models."""
+"""Malformed messages on the control channels, on which ranks exchange notices and no models."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dmtl.core.types import Mat
 __all__ = ["SideChannel"]
 
 _BYTES = 8
-"""of a notice by which ranks tell each other that a signal stops them or that they have finished"""
+"""The size in bytes of the notice by which a rank announces that a signal stops it or that it has finished."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,7 +33,7 @@ class WrongType(Malformed):
 
     @property
     def breaks_off(self) -> bool:
-        """Only with 'complex', after which its targets no longer receive from it."""
+        """Whether the targets stop receiving from the attacker, which they do only for the kind 'complex'."""
         return self.kind == "complex"
 
     def transmit(self, message: Mat) -> Iterator[NDArray[Any]]:
