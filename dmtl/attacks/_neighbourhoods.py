@@ -17,7 +17,7 @@ class Neighbourhood(NamedTuple):
     """The inputs to the average of one honest target, for one of the vectors in a message."""
 
     rank: int
-    """the target"""
+    """The rank of the target."""
     rows: Mat
     """(1 + k, d) The target's vector, then its neighbours' by rank. Byzantine rows hold the target's vector again."""
     weights: Vec

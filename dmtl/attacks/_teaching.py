@@ -112,15 +112,15 @@ class Teach(Rushing):
 
     z_i = x_i + c s_i u_i / |u_i|: s_i is the median distance of the honest messages from the target's x_i.
     With lesson=labels u_i is minus the gradient at x_i on the attacker's rows, each with the next class as its label.
-    With lesson=ascent, and for a task that is no network for classes, it is the gradient with the true labels. In a
-    loop of your own it is the last update reversed, or else the way from the attacker's model to x_i.
+    With lesson=ascent, and for a task that is no neural classifier, it is the gradient with the true labels. In a
+    loop of your own it is the last update reversed, or else the direction from the attacker's model to x_i.
     It knows its honest neighbours' messages of this round, and no other rank's rows.
 
     A direct construction against rules that trust what is near, such as 'bounded-pull'.
     """
 
     scale: float = 1.0
-    """c, the length of the step in honest differences"""
+    """c, the length of the step, in median distances of the honest messages from the target's"""
     lesson: Lesson = "labels"
     """wrong 'labels', or 'ascent' of the true loss"""
 
@@ -191,7 +191,7 @@ class Backdoor(_AtTheEdge):
     """
 
     value: float = 3.0
-    """of the features in the trigger, after any standardisation"""
+    """value of the features in the trigger, after any standardisation"""
     paced: bool = False
     """whether it knows the checks of 'median-pull', and changes its messages as slowly as 'forge' does"""
 

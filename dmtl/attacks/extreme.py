@@ -32,7 +32,7 @@ class Extreme(Attack):
     """
 
     kind: Literal["mixed", "inf", "minus-inf", "huge", "cap", "denormal", "minus-zero"] = "mixed"
-    """which numbers"""
+    """which extreme numbers are sent"""
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious = np.empty_like(outbox)

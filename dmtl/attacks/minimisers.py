@@ -53,9 +53,8 @@ def _proximal_point(task: Proximable, w: Vec) -> Vec:
     for _ in range(PROXIMAL_STEPS):
         next_w = task.prox(w, _smoothness(task) * eps**0.5)
         step_length, w = float(np.linalg.norm(next_w - w)), next_w
-        if step_length <= eps**0.5 * float(
-            np.linalg.norm(w)
-        ):  # Steps shrink, so the remaining distance is shorter still.
+        # Steps shrink, so the remaining distance is shorter still.
+        if step_length <= eps**0.5 * float(np.linalg.norm(w)):
             break
     return w
 

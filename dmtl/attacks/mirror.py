@@ -33,7 +33,7 @@ class Mirror(Rushing):
 
     z_i = x_i + c s_i u for each vector of a message: x_i is the target's, s_i the median distance of the other honest
     messages from it, the attacker's own included, and u a direction of length 1 that all colluders share in all rounds.
-    The target takes its own errors for the opinion of a neighbour, and honest neighbours look remote beside it. With
+    The target takes its own errors for a neighbour's evidence, and honest neighbours look remote in comparison. With
     shift=0 the echo is exact. With of=first x_i is the first message of the target, which knew nothing of other ranks.
     It knows its honest neighbours' messages of this round. Colluders, and targets whose message it does not receive,
     get its honest message.

@@ -21,7 +21,7 @@ class Knowledge(NamedTuple):
     """
 
     rank: int
-    """the attacker"""
+    """The rank of the attacker."""
     topology: Topology
     algorithm: Algorithm[Any]
     screen: Screen
@@ -32,7 +32,10 @@ class Knowledge(NamedTuple):
 
 
 class Omniscient(Rushing):
-    """An attack that knows the whole run. It overrides ``informed``, or ``attack`` and perhaps ``prepare``."""
+    """The base class of attacks that know the whole run.
+
+    A subclass overrides either ``Omniscient.informed``, or ``attack`` and optionally ``prepare``.
+    """
 
     __slots__ = ()
 

@@ -27,7 +27,7 @@ class AnchoredMedian(Screen):
     """Coordinate-wise median, tied to the rank's first vector; the defence of --screen auto for tasks that differ.
 
     value = (1 - tie) median{x, x_1, .., x_k} + tie a, where a is the rank's own vector in the first round.
-    A minority can shift a median a little in every round, and where the rows do not resist, these shifts add up. The
+    A minority can shift a median a little in every round, and these shifts add up unless the data correct them. The
     tie pulls them back. A single message cannot be outvoted, so it is not used. The screen needs no count of attackers.
     With --personalise, every rank starts at its model of learning alone, which thereby becomes the anchor. The last
     step then finds the neighbours with similar tasks from their first models, and a minority of them is enough.

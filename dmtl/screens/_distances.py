@@ -112,10 +112,10 @@ def budget_weight(weights: Vec, b: int) -> float:
 
 
 def without_farthest(distance: NDArray[np.float64], weights: Vec, dropped_weight: float) -> NDArray[np.float64]:
-    """Return the share (k,) of each neighbour that is kept after dropping the farthest of total weight
-    ``dropped_weight``.
+    """Return the share (k,) of each neighbour that is kept after the farthest neighbours are dropped.
 
-    The neighbour at the cut-off is kept in part, and all neighbours at the same distance as that one get equal shares.
+    The dropped neighbours have the total weight ``dropped_weight``. The neighbour at the cut-off is kept in part, and
+    all neighbours at the same distance as that one get equal shares.
     """
     if dropped_weight == 0 or not len(weights):
         return np.ones(len(weights))
@@ -157,8 +157,8 @@ def least_weight(weights: Vec, count: int) -> float:
 def clipping_reach(weights: Vec, byzantine: int, delta: float) -> float:
     """Return the factor of ``Screen.bound`` for clipping at an adaptive radius tau.
 
-    The radius must satisfy tau^2 <= (1 / delta) sum_j w_j d_j^2, summed over the honest neighbours. ``weights`` (1 +
-    k,) has the local weight first, and ``byzantine`` is the number of malicious neighbours, which may be any of the k.
+    The radius must satisfy tau^2 <= (1 / delta) sum_j w_j d_j^2, where j ranges over the honest neighbours only. The
+    local weight comes first in ``weights`` (1 + k,). Any ``byzantine`` of the k neighbours may be malicious.
     """
     total = neighbour_weight(weights)
     if not byzantine:

@@ -35,9 +35,9 @@ _BLOCK = 4
 def gram(rows: Mat, indices: NDArray[np.intp] | None = None, plain: bool = False) -> NDArray[np.float64]:
     """Return the Gram matrix (n, n) of the rows' differences from the first row.
 
-    If ``indices`` is given, only the rows with these indices are used. With ``plain`` the first row is not subtracted.
-    An entry depends only on its own two rows and on the first row, so a huge vector among the other rows costs it no
-    accuracy.
+    If ``indices`` is given, only the rows with these indices are used. With ``is_uncentred`` the first row is not
+    subtracted. An entry depends only on its own two rows and on the first row, so a huge vector among the other rows
+    costs it no accuracy.
     """
     if indices is None and not plain and compiled.adds(rows, pairs=True):
         return compiled.products(rows)
@@ -61,7 +61,7 @@ def gram(rows: Mat, indices: NDArray[np.intp] | None = None, plain: bool = False
 
 
 def _widen(tile: Mat, scratch: NDArray[np.float64], is_uncentred: bool) -> NDArray[np.float64]:
-    """Return a tile in float64, with its first row subtracted unless ``is_uncentred``. ``scratch`` is the work space."""
+    """Return a tile in float64, with its first row subtracted unless ``is_uncentred``, using ``scratch``."""
     if tile.dtype == np.float64 and is_uncentred:
         return tile.astype(np.float64, copy=False)
     float64_tile = scratch[:, : tile.shape[1]]
@@ -84,9 +84,8 @@ def squares(rows: Mat) -> NDArray[np.float64]:
     below 1e-150 count as 0.
     """
     probe = rows[:, :_PROBE]
-    is_centring_costly = probe.shape != rows.shape and not compiled.adds(
-        rows, pairs=True
-    )  # Compiled loops centre for free.
+    # A compiled loop centres the rows at no cost.
+    is_centring_costly = probe.shape != rows.shape and not compiled.adds(rows, pairs=True)
     is_uncentred = is_centring_costly and not _squares_of(gram(probe, plain=True))[1].any()
     squared_distances, is_inaccurate = _squares_of(gram(rows, plain=is_uncentred))
     while is_inaccurate.any():
@@ -95,9 +94,8 @@ def squares(rows: Mat) -> NDArray[np.float64]:
         block = np.ix_(indices, indices)
         block_squares, is_still_inaccurate = _squares_of(gram(rows, indices))
         squared_distances[block] = np.where(is_inaccurate[block], block_squares, squared_distances[block])
-        is_still_inaccurate[0] = is_still_inaccurate[:, 0] = (
-            False  # A distance from the centre itself suffers no cancellation.
-        )
+        # A distance from the centre itself suffers no cancellation.
+        is_still_inaccurate[0] = is_still_inaccurate[:, 0] = False
         is_inaccurate[block] &= is_still_inaccurate
     return squared_distances
 

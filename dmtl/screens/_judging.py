@@ -43,7 +43,7 @@ def gains(
 ) -> tuple[Mat, float]:
     """Return the decrease (m, h) of each of h losses after half a step from ``centre`` towards each selected row.
 
-    The m selected rows are ``rows[which]``. The full step is clipped at ``radius`` and changes only the parameters in
+    The m selected rows are ``rows[indices]``. The full step is clipped at ``radius`` and changes only the parameters in
     ``block``. The second result is the mean loss at the centre.
     """
     batch_size, gain_batches = max(1, _BLOCK // len(centre)), []
@@ -59,7 +59,7 @@ def gains(
 
 
 def lower_mean(gain: Mat, standard_errors: float) -> NDArray[np.float64]:
-    """Return the mean (m,) of each row of ``gain`` (m, h) minus ``standard_errors`` standard errors, or NaN for h = 1."""
+    """Return the row means (m,) of ``gain`` (m, h) minus the given number of standard errors, or NaN for h = 1."""
     count = gain.shape[1]
     mean = gain.mean(axis=1)
     with np.errstate(all="ignore"):

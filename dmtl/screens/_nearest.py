@@ -15,7 +15,11 @@ __all__ = ["mean_of_nearest"]
 
 
 class _Tile(NamedTuple):
-    """The work space for one tile of t columns. Each array has shape (t,) and is reused for the next tile."""
+    """The work space for one tile of t columns. Each array has shape (t,) and is reused for the next tile.
+
+    ``below`` and ``above`` are scratch space for the distances of two candidates from the centre, and ``step`` for the
+    amount that is added to ``total``. ``clear`` marks the columns in which the candidates do not tie.
+    """
 
     centre: Vec
     """The median or the trimmed mean."""
@@ -83,9 +87,8 @@ def _take_nearer(tile: _Tile, lower: Vec, upper: Vec, tolerance: float) -> None:
     np.minimum(lower_gap, upper_gap, out=step)
     np.maximum(radius, step, out=radius)
     np.subtract(lower_gap, upper_gap, out=lower_gap)
-    np.add(
-        np.multiply(step, tolerance, out=upper_gap), tile.faint, out=upper_gap
-    )  # This is the tolerance for equal distances.
+    # The buffer is reused for the largest difference that rounding can cause between two equal distances.
+    np.add(np.multiply(step, tolerance, out=upper_gap), tile.faint, out=upper_gap)
     np.copysign(step, lower_gap, out=step)
     np.greater(np.abs(lower_gap, out=lower_gap), upper_gap, out=is_untied)
     np.add(total, np.multiply(step, is_untied, out=step), out=total)

@@ -156,7 +156,7 @@ class Tally:
         self._spare: Vec = np.empty(width, rows.dtype, like=rows)
 
     def between(self, tile: Mat, low: Vec, high: Vec) -> NDArray[np.bool_]:
-        """Count the entries of the tile ``tile`` (k, t) in [``low``, ``high``], and return their mask.
+        """Count the entries of ``tile`` (k, t) in [``low``, ``high``], and return their mask.
 
         Both limits have shape (t,).
         """
@@ -169,7 +169,7 @@ class Tally:
         return self._count_kept(is_kept)
 
     def around(self, tile: Mat, centre: Vec, radius: Vec) -> None:
-        """Count the entries of the tile ``tile`` (k, t) that lie within ``radius`` (t,) of ``centre`` (t,)."""
+        """Count the entries of ``tile`` (k, t) that lie within ``radius`` (t,) of ``centre`` (t,)."""
         is_kept, distance = self._masks[0, :, : len(centre)], self._spare[: len(centre)]
         for values, mask in zip(tile, is_kept, strict=True):
             np.abs(np.subtract(values, centre, out=distance), out=distance)

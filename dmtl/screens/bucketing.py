@@ -23,7 +23,7 @@ class Bucketing(PreScreen):
     Means of s honest vectors differ less than the vectors, so a screen that assumes them to be alike errs less. A
     Byzantine neighbour spoils one bucket in each round, and the honest neighbours in that bucket change. So b Byzantine
     neighbours spoil at most b of ceil(k / s) rows, and the next screen must withstand b among that many.
-    Differences from the paper: each rank draws from its own stream of seed and round, by place, so the order of
+    Differences from the paper: each rank draws from its own stream of seed and round, by index, so the order of
     neighbours decides who shares a bucket; the local vector stays unchanged; means are weighted and a bucket has the
     total weight of its members, so that before the average nothing changes; members have the trust of their bucket.
     Weights are used.

@@ -33,8 +33,8 @@ class Bulyan(Budgeted):
     and l = min(f, theta - 2f), |value_c - x_c| <= r_c (1 + 2 l / (theta - 2f)): the median is an honest value or
     between two, and no kept value is farther from it than some honest one. Weights are not used.
     Differences from the paper: this bound; of vectors with equal scores the local one is chosen first, and then the one
-    that is smaller in the first coordinate in which they differ; values equally close to the median share the last
-    places evenly; where the graph gives k < 4f + 2, f shrinks to (k - 2) // 4. Trust: the share of coordinates
+    that is smaller in the first coordinate in which they differ; values that tie at the cut-off are kept in equal
+    shares; where the graph gives k < 4f + 2, f shrinks to (k - 2) // 4. Trust: the share of coordinates
     in which a neighbour's value was kept.
 
     El Mhamdi, Guerraoui and Rouault, "The hidden vulnerability of distributed learning in Byzantium", ICML 2018.
@@ -107,7 +107,8 @@ def _middle(rows: Mat, selected_indices: list[int], kept_count: int) -> tuple[Ve
             for low, high in zip(statistics, statistics[kept_count - 1 :], strict=False)
         ]
         cutoff = np.minimum.reduce(window_radii)
-        tolerance = 8 * np.finfo(rows.dtype).eps * (np.abs(median) + cutoff)  # This bounds the rounding error.
+        # The tolerance covers the rounding error that a shift of all rows would cause.
+        tolerance = 8 * np.finfo(rows.dtype).eps * (np.abs(median) + cutoff)
         values -= median
         distance = np.abs(values)
         is_below_cutoff = distance < cutoff - tolerance

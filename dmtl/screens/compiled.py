@@ -9,8 +9,8 @@ installing it needs no compiler.
 
 Order statistics are exact, and their sum follows the same program as in numpy: median and trimmed mean have the same
 values either way. Distances and inner products are added in another order, which changes their last bits. So whether
-they are compiled depends only on the shape of the rows and on the result of ``order_of_sums``, which the ranks compare
-before round 0. ``use_sums`` turns the compiled sums off for the setting ``sums="numpy"``.
+they are compiled depends only on the shape of the rows and on the result of ``order_of_sums``, which the ranks
+compare before round 0. ``use_sums`` turns the compiled sums off for the setting ``sums="numpy"``.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ class Evidential(Screen):
     1 + (1 - least) sum_j w_j times the local one. It does not bound the distance: a malicious model that fits the
     held-out rows may be far away in directions that do not change the loss on them. ``arc+evidential`` bounds that too.
     Weights are used.
-    Differences from the paper: its networks state an uncertainty for each row, and u is the mean; other models state
+    Differences from the paper: its neural networks give an uncertainty per row, and u is the mean; other models give
     none, so the rows are counted. Its trust, (1 - u) (a + 1) / 2 with a the share of right predictions, is 1/2 for a
     malicious model that is always wrong and sure of it, and 0.3 is enough to be used. Accuracy relative to the local
     model, which serves regression as well and needs no threshold that rises with the rounds; no memory, as a good past

@@ -245,7 +245,8 @@ class GateCapAnchor(Screen):
         if not len(candidates):
             return scores
         gain, _ = gains(rows[0], rows, 1 + candidates, radius, block, task.held_out_losses)
-        scores[candidates] = np.where(lower_mean(gain, -self.margin) >= 0, scores[candidates], 0.0)  # NaN fails too.
+        # A NaN fails the comparison too.
+        scores[candidates] = np.where(lower_mean(gain, -self.margin) >= 0, scores[candidates], 0.0)
         total = scores.sum()
         return choose(total > 0, np.minimum(scores / total / 2, self.most), scores)
 

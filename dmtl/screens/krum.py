@@ -52,9 +52,8 @@ def scores(squared_distances: NDArray[np.float64], f: int) -> NDArray[np.float64
 
     ``squared_distances`` has shape (m, m). At least one distance counts.
     """
-    nearest_squares = np.sort(squared_distances, axis=1)[
-        :, 1 : 1 + max(len(squared_distances) - f - 2, 1)
-    ]  # Index 0 is the row itself.
+    # The smallest distance is that of a row from itself, so it is skipped.
+    nearest_squares = np.sort(squared_distances, axis=1)[:, 1 : 1 + max(len(squared_distances) - f - 2, 1)]
     total: NDArray[np.float64] = nearest_squares.sum(axis=1)
     return total
 

@@ -46,7 +46,7 @@ class LossWeighted(Screen):
     It bounds the loss: for a convex loss that of the value is at most ``worst`` times the local one. It does not bound
     the distance: a malicious model that fits the local data exactly may be arbitrarily far away in directions that do
     not change the loss on them. 'gate-cap-anchor' bounds that too.
-    Differences from the paper: losses on held-out rows, because on training rows that a rank has learnt by heart no
+    Differences from the paper: losses on held-out rows, because on training rows that a rank has memorised no
     neighbour is as good; phi starts at the first loss and not at 10; a neighbour's loss in the current round must be at
     most ``worst`` times the local one, or a neighbour with a good past could bring 1 / nu times the local loss in one
     round; phi_l counts at least a tenth of phi_0 and no neighbour weighs more than ``most``, or a loss of 0 would get

@@ -23,8 +23,8 @@ class MultiKrum(Budgeted):
     Assumes at most f Byzantine neighbours among k >= 2f + 2. With r the largest distance of an honest neighbour and
     l = min(f, q), |value - x| <= r (1 + 2 (l / q) sqrt((m - f - 2) / (m - 2f - 1))): where a malicious vector is chosen
     an honest one is left out, whose score is at most (m - f - 2) (2r)^2. Weights are not used.
-    Differences from the paper: this bound; vectors with equal scores share the last places evenly; q is at most m - f;
-    where the graph gives k < 2f + 2, f shrinks to (k - 2) // 2. Trust: a neighbour's share of a place.
+    Differences from the paper: this bound; vectors that tie at the cut-off count in equal shares; q is at most m - f;
+    where the graph gives k < 2f + 2, f shrinks to (k - 2) // 2. Trust: 1 for a chosen neighbour, less in a tie.
 
     Blanchard, El Mhamdi, Guerraoui and Stainer, "Machine learning with adversaries: Byzantine tolerant gradient
     descent", NIPS 2017.

@@ -25,7 +25,7 @@ class NNM(PreScreen):
     vector, |y_j - x| <= r (1 + 2 f / (m - f)) for an honest j, since its nearest are all within 2r of it; the bound of
     the next screen grows by that factor. Weights are not used here.
     Differences from the paper: this bound; its rule for a server, applied by each rank to what it received; the local
-    vector stays unchanged; vectors at equal distances share the last places evenly, so that the order of neighbours
+    vector stays unchanged; vectors that tie at the cut-off count in equal shares, so that the order of neighbours
     does not matter; where the graph gives k < f, each vector stays unchanged.
 
     Allouah, Farhadkhani, Guerraoui, Gupta, Pinot and Stephan, "Fixing by mixing: a recipe for optimal Byzantine ML

@@ -37,7 +37,7 @@ class SMEA(Budgeted):
     used.
     Differences from the paper: this bound; exact eigenvalues from the distances, in m - f dimensions instead of d, of
     all sets that a lower bound does not exclude; the value is the mean over all sets that are equally good. There are m
-    over f sets, so f = 1, 2, 3, 4, 5, 6 take at most 135, 47, 28, 21, 18, 16 neighbours and f = 7, 8 also 16; among
+    choose f sets, so f = 1, 2, 3, 4, 5, 6 take at most 135, 47, 28, 21, 18, 16 neighbours and f = 7, 8 also 16; among
     more (--force) the set is that of ``mda``. Where the graph gives k < 2f, f shrinks to k // 2. Trust: the
     share of the best sets that contain a neighbour.
 
@@ -73,17 +73,16 @@ class SMEA(Budgeted):
 
 
 def _work(m: int, f: int) -> int:
-    """Return the number of subsets of m - f rows times their squared size, or ``MOST`` + 1 if that is far larger."""
+    """Return the number of subsets of m - f rows times their squared size, or ``MOST`` + 1 if far larger."""
     if min(f, m - f) > MOST.bit_length():  # Then comb(m, f) >= 2^min(f, m - f) is too large, and slow to compute.
         return MOST + 1
     return comb(m, f) * (m - f) ** 2
 
 
 def _flattest(squared_distances: NDArray[np.float64], f: int) -> NDArray[np.float64]:
-    """Return, for each row, the share (m,) of the best subsets of m - f rows that contain it.
+    """Return, for each of m rows, the share (m,) of the best subsets of m - f rows that contain it.
 
-    A subset is best if it minimises the largest eigenvalue of its scatter matrix. ``squared_distances`` has shape (m,
-    m).
+    A subset is best if it minimises the largest eigenvalue of its scatter matrix.
     """
     m = len(squared_distances)
     subsets = _sets(m, m - f)

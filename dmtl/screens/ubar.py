@@ -32,9 +32,9 @@ class UBAR(Screen):
     The paper keeps the neighbour with the smallest loss where stage 2 keeps none (``fallback``). Then nothing stops
     that attack, and the error is unbounded; it is here for comparison.
     Differences from the paper: no fallback; rho k is rounded up; vectors as near as the last one are kept too, so that
-    the order of neighbours does not matter; losses on held-out rows, because on training rows that a rank has learnt by
-    heart no neighbour is as good; a vector without a finite loss is not kept. Weights are not used. Trust: 1 for the
-    kept neighbours.
+    the order of neighbours does not matter; losses on held-out rows, because on training rows that a rank has
+    memorised no neighbour is as good; a vector without a finite loss is not kept. Weights are not used. Trust: 1 for
+    the kept neighbours.
 
     Guo, Zhang, Yu, Xie, Ma, Xiang and Liu, "Byzantine-resilient decentralized stochastic gradient descent",
     IEEE Transactions on Circuits and Systems for Video Technology 32(6), 2022.
