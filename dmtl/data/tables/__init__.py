@@ -1,5 +1,6 @@
-"""The user's files of rows, from bytes to a pool.
+"""The pipeline that turns the user's data files into a ``Pool`` of rows.
 
-``formats`` chooses a reader, which returns ``Table``s and decides nothing about their columns. ``survey`` decides the
-``Schema`` once for the tables of all ranks. ``features`` applies it, in training and in ``predict`` alike.
+``formats`` chooses a reader, which returns ``Table`` objects and decides nothing about the types of their columns.
+``survey`` decides the ``Schema`` once for the tables of all ranks. ``features`` applies that schema, in training and in
+``predict`` alike.
 """

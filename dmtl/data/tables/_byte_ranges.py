@@ -1,9 +1,9 @@
-"""A range of a text file that begins and ends between two rows.
+"""Reading a byte range of a text file that begins and ends between two rows.
 
-A line break may lie inside a quoted cell, and only the text before it can prove that it does not. So each boundary is a
-guess from the lines after it, which both neighbours make alike. The parser verifies the guesses: a range that begins
-between rows and ends inside quotes is an error, and the first range begins at the start of the file. So if all ranges
-can be parsed, all boundaries are right.
+A line break may lie inside a quoted cell, and only the preceding text can prove that it does not. So each boundary is
+guessed from the lines that follow it, and the processes on both sides make the same guess. The parser verifies the
+guesses: a range that begins between rows and ends inside quotes is an error, and the first range begins at the start of
+the file. So if all ranges can be parsed, all boundaries are right.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from dmtl.data.tables.streams import open_bytes
 __all__ = ["read_range"]
 
 _ENCODINGS = ("utf-8", "ascii", "iso8859", "cp125", "gb")
-"""Encodings that can be decoded from the start of any line."""
+"""Prefixes of the names of the encodings that can be decoded from the start of any line."""
 _WINDOW_BYTES = 2**15
 _LONGEST_LINE = 2**25
 
@@ -39,7 +39,7 @@ def read_range(path: Path, share: tuple[float, float], layout: Layout, encoding:
 
 
 def _find_row(file: IO[bytes], offset: int, layout: Layout) -> int:
-    """Return where the first row after ``offset`` most likely begins."""
+    """Return the byte offset at which the first row after ``offset`` most likely begins."""
     if not offset:
         return 0
     file.seek(offset)
@@ -49,10 +49,10 @@ def _find_row(file: IO[bytes], offset: int, layout: Layout) -> int:
     width = len(layout.names)
     rows = [*records_in(lines, layout.separator)]
     if b'"' in window:
-        # If the window begins inside a cell, more rows have the right length once that cell has been opened.
+        # If the window begins inside a cell, more rows have the right length after an opening quote is put in front.
         open_row, *later_rows = records_in([f'"?{lines[0]}', *lines[1:]], layout.separator)
-        misfits = sum(len(row.cells) != width for row in rows[:-1] or rows)
-        if later_rows and sum(len(row.cells) != width for row in later_rows[:-1]) < misfits:
+        wrong_length_count = sum(len(row.cells) != width for row in rows[:-1] or rows)
+        if later_rows and sum(len(row.cells) != width for row in later_rows[:-1]) < wrong_length_count:
             start += sum(map(len, lines[: open_row.end]))
             rows = later_rows
     if rows and any(rows[0].cells[width:]):  # pandas would cut a first row short without an error.

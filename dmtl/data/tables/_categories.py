@@ -1,4 +1,4 @@
-"""Which columns hold categories, and the categories on which all tables agree."""
+"""Deciding which columns are categorical, and agreeing on their categories across all tables."""
 
 from __future__ import annotations
 
@@ -18,71 +18,74 @@ from dmtl.data.tables.table import Reading, Table, Text
 __all__ = ["CODES", "agree_on_categories", "are_quantities", "count_pooled_rows", "group_is_feature", "may_be_text"]
 
 MOST_CATEGORIES = 20_000
-"""More different texts than this are not categories."""
+"""The largest number of distinct texts that a categorical column may have."""
 CODES = 20
-"""More different numbers than this among texts are quantities, not codes."""
+"""The largest count of distinct numbers in a text column that are still taken for codes and not for quantities."""
 FEW = 0.05
 """The share of texts among numbers below which they are taken for mistakes."""
 
 
 class _Levels(msgspec.Struct, frozen=True):
-    """What a table tells of one column that may hold categories."""
+    """The report of one table on a column that may be categorical."""
 
     texts: list[str]
     quantities: bool = False
-    """Whether it withholds texts, and with these the column holds amounts or dates."""
+    """Whether the table withholds rare texts, and its column with these texts included holds amounts or dates."""
 
 
-def may_be_text(count: Seen, how: Reading) -> bool:
-    """Return whether a column is more likely one of names or codes than one of numbers with mistakes."""
-    if count.texts >= how.rules.texts_per_number * count.numbers:
-        return count.texts > 0
-    many = count.texts >= max(2, FEW * (count.texts + count.numbers))
-    return count.texts > 0 and not count.fractions and (count.padded or many)
+def may_be_text(cell_counts: Seen, options: Reading) -> bool:
+    """Return whether a column more likely holds names or codes than numbers with some mistakes."""
+    if cell_counts.texts >= options.rules.texts_per_number * cell_counts.numbers:
+        return cell_counts.texts > 0
+    has_many_texts = cell_counts.texts >= max(2, FEW * (cell_counts.texts + cell_counts.numbers))
+    return cell_counts.texts > 0 and not cell_counts.fractions and (cell_counts.padded or has_many_texts)
 
 
-def are_quantities(texts: set[str], count: Seen) -> bool:
-    """Return whether the different texts of a column are too many numbers, amounts or dates to be categories."""
-    if count.padded or count.declared:
+def are_quantities(texts: set[str], cell_counts: Seen) -> bool:
+    """Return whether a column's distinct texts include too many numbers, amounts or dates to be categories."""
+    if cell_counts.padded or cell_counts.declared:
         return False
-    numbers = sum(kind_of(text) in NUMBERS for text in texts)
-    if numbers > CODES and count.texts < 4 * count.numbers:
+    number_count = sum(kind_of(text) in NUMBERS for text in texts)
+    if number_count > CODES and cell_counts.texts < 4 * cell_counts.numbers:
         return True
-    many = len(texts) > CODES or (len(texts) > 5 and 2 * len(texts) > count.texts + count.numbers)
-    return many and sum(map(is_quantity, texts)) >= 0.8 * len(texts)
+    has_many_values = len(texts) > CODES or (
+        len(texts) > 5 and 2 * len(texts) > cell_counts.texts + cell_counts.numbers
+    )
+    return has_many_values and sum(map(is_quantity, texts)) >= 0.8 * len(texts)
 
 
 def agree_on_categories(
-    sources: Sources, tables: Sequence[Table], names: Sequence[str], counts: Mapping[str, Seen], how: Reading
+    sources: Sources, tables: Sequence[Table], names: Sequence[str], counts: Mapping[str, Seen], options: Reading
 ) -> dict[str, tuple[str, ...]]:
-    """Return the categories of those of the named columns that have some. All ranks call it."""
+    """Return the sorted categories of each named column that is categorical. All ranks must call this function."""
 
-    def answer(table: Table) -> dict[str, _Levels]:
-        textual = [name for name in names if isinstance(table.columns[name], Text)]
-        return {name: _list_levels(as_names(table, name, how), counts[name], sources.gate) for name in textual}
+    def report_levels(table: Table) -> dict[str, _Levels]:
+        text_columns = [name for name in names if isinstance(table.columns[name], Text)]
+        return {name: _list_levels(as_names(table, name, options), counts[name], sources.gate) for name in text_columns}
 
-    answers = sources.ask("categories", tables, answer, dict[str, _Levels]) if names else []
+    answers = sources.ask("categories", tables, report_levels, dict[str, _Levels]) if names else []
     categories = {}
     for name in names:
         levels = [columns[name] for columns in answers if name in columns]
         texts = {text for level in levels for text in level.texts} - {""}
-        quantities = any(level.quantities for level in levels) or are_quantities(texts, counts[name])
-        if quantities and not how.is_exact(name):
+        is_quantitative = any(level.quantities for level in levels) or are_quantities(texts, counts[name])
+        if is_quantitative and not options.is_exact(name):
             continue
         if len(texts) > MOST_CATEGORIES:
             raise SharedError(
                 f"{tables[0].at(name)} has more than {MOST_CATEGORIES:,} different texts. Leave it out"
-                + advise("data.drop", (*how.drop, name), ": {}")
+                + advise("data.drop", (*options.drop, name), ": {}")
                 + "."
             )
         categories[name] = tuple(sorted(texts, key=natural))
     return categories
 
 
-def _list_levels(column: Text, count: Seen, gate: Gate) -> _Levels:
-    frequent = gate.select_frequent(column.values, np.bincount(column.codes).tolist())
-    quantities = len(frequent) < len(column.values) and are_quantities({*column.values} - {""}, count)
-    return _Levels(sorted(frequent)[: MOST_CATEGORIES + 2], quantities)
+def _list_levels(column: Text, cell_counts: Seen, gate: Gate) -> _Levels:
+    """Return the report on a text column, which lists only the texts that are frequent enough to be disclosed."""
+    frequent_texts = gate.select_frequent(column.values, np.bincount(column.codes).tolist())
+    is_quantitative = len(frequent_texts) < len(column.values) and are_quantities({*column.values} - {""}, cell_counts)
+    return _Levels(sorted(frequent_texts)[: MOST_CATEGORIES + 2], is_quantitative)
 
 
 def count_pooled_rows(
@@ -90,44 +93,50 @@ def count_pooled_rows(
     tables: Sequence[Table],
     categories: Mapping[str, Sequence[str]],
     counts: Mapping[str, Seen],
-    how: Reading,
+    options: Reading,
 ) -> dict[str, int]:
-    """Return, for each column, the rows whose text no site may name; raise ConfigError if these are most rows."""
+    """Return the number of rows in each column whose text is too rare for any site to disclose.
+
+    Raise ConfigError if they are the majority, or if a column has no category left.
+    """
     if not (sources.gate.active and categories):
         return {}
-    named = {name: {"", *texts} for name, texts in categories.items()}
+    disclosed_texts = {name: {"", *texts} for name, texts in categories.items()}
 
-    def answer(table: Table) -> dict[str, int]:
-        return {name: int((~as_names(table, name, how).where(named[name].__contains__)).sum()) for name in named}
+    def count_rare_rows(table: Table) -> dict[str, int]:
+        return {
+            name: int((~as_names(table, name, options).where(disclosed_texts[name].__contains__)).sum())
+            for name in disclosed_texts
+        }
 
-    answers = sources.ask("rare texts", tables, answer, dict[str, int])
-    pooled = {name: sum(rows.get(name, 0) for rows in answers) for name in named}
-    for name, rows in pooled.items():
+    answers = sources.ask("rare texts", tables, count_rare_rows, dict[str, int])
+    rare_row_counts = {name: sum(rows.get(name, 0) for rows in answers) for name in disclosed_texts}
+    for name, rows in rare_row_counts.items():
         if 2 * rows > counts[name].texts + counts[name].numbers or not categories[name]:
             raise SharedError(
                 f"most texts of the column {name!r} are in fewer than {sources.gate.min_count} rows of their site, so "
                 "they may not leave it. Leave the column out"
-                + advise("data.drop", (*how.drop, name), ": {}")
+                + advise("data.drop", (*options.drop, name), ": {}")
                 + advise("data.min_count", None, ", or lower {}")
                 + "."
             )
-    return {name: rows for name, rows in pooled.items() if rows}
+    return {name: rows for name, rows in rare_row_counts.items() if rows}
 
 
-def group_is_feature(sources: Sources, tables: Sequence[Table], how: Reading) -> bool:
-    """Return whether a column that no setting names is called group, and has too few values to split rows by.
+def group_is_feature(sources: Sources, tables: Sequence[Table], options: Reading) -> bool:
+    """Return whether a column called ``group``, which no setting names, has too few values to split rows by.
 
-    Such a column usually holds the arms of a trial. All ranks call it.
+    Such a column usually holds the arms of a trial, so it is a feature. All ranks must call this function.
     """
-    if how.group or not how.min_groups:
+    if options.group or not options.min_groups:
         return False
 
-    def answer(table: Table) -> list[str]:
+    def report_groups(table: Table) -> list[str]:
         if table.unit == "array" or "group" not in table.columns:
             return []
-        values = sorted({*table.text("group").values} - {""})[: how.min_groups]
-        # Groups may be patients, so a site tells only how many it has.
+        values = sorted({*table.text("group").values} - {""})[: options.min_groups]
+        # Groups may be patients, so a site reports only their number.
         return [*map(str, range(len(values)))] if sources.gate.active else values
 
-    values = {value for values in sources.ask("groups", tables, answer, list[str]) for value in values}
-    return 0 < len(values) < how.min_groups
+    values = {value for values in sources.ask("groups", tables, report_groups, list[str]) for value in values}
+    return 0 < len(values) < options.min_groups

@@ -1,4 +1,4 @@
-"""The columns to read and the limits to keep, for all formats whose metadata tell what they hold."""
+"""Choosing the columns to read and checking the size limits, for formats whose metadata describe their contents."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from dmtl.data.tables.table import Reading, Table
 __all__ = ["Contents", "Selection", "collect_batches", "select_contents"]
 
 _CELL_BYTES = 8
-"""The least memory that a cell takes once it is a feature."""
+"""The minimum number of bytes that a cell takes as a feature."""
 
 
 class Contents(NamedTuple):
-    """What the metadata of a table say before any row is read."""
+    """The column names and the size of a table according to its metadata, before any row is read."""
 
     names: Sequence[str]
     rows: int
-    """0 if the metadata do not tell."""
+    """This is 0 if the metadata do not state it."""
     stored_bytes: int
     unpacked_bytes: int = 0
-    """0 if the metadata do not tell."""
+    """This is 0 if the metadata do not state it."""
 
 
 class Selection(NamedTuple):
@@ -35,33 +35,39 @@ class Selection(NamedTuple):
 
     indices: list[int]
     names: list[str]
-    """Their names as they are stored."""
+    """The names of the selected columns as the file stores them."""
     unused: tuple[str, ...]
-    """The names of the others, as the settings spell them."""
+    """The names of the remaining columns, as the settings spell them."""
 
 
-def select_contents(path: Path, contents: Contents, how: Reading) -> Selection:
-    """Return the columns to read; raise ConfigError beyond a limit, and MemoryError if they cannot fit."""
+def select_contents(path: Path, contents: Contents, options: Reading) -> Selection:
+    """Return the columns to read.
+
+    Raise ConfigError if the table exceeds a limit, and MemoryError if the columns cannot fit into memory.
+    """
     COLUMNS.check(path, len(contents.names))
     BYTES.check(path, contents.stored_bytes)
-    spelt = how.spell_names(contents.names)
-    unused = how.list_unused(spelt)
-    wanted = {*spelt}.difference(unused)
-    if how.only and wanted.issuperset(how.only):
-        wanted = {*how.only}
-    indices = [index for index, name in enumerate(spelt) if name in wanted]
+    names = options.spell_names(contents.names)
+    unused_names = options.list_unused(names)
+    wanted_names = {*names}.difference(unused_names)
+    if options.only and wanted_names.issuperset(options.only):
+        wanted_names = {*options.only}
+    indices = [index for index, name in enumerate(names) if name in wanted_names]
     needed_bytes = _CELL_BYTES * contents.rows * len(indices)
-    if not (how.keep or how.share) and needed_bytes > (memory := _measure_memory()):
+    if not (options.keep or options.share) and needed_bytes > (memory := _measure_memory()):
         raise MemoryError(
             f"its {contents.rows:,} rows of {len(indices):,} columns need at least {needed_bytes / 1e9:.1f} GB, and "
             f"this process may use {memory / 1e9:.1f} GB"
         )
     check_unpacked(path, contents.stored_bytes, contents.unpacked_bytes or needed_bytes)
-    return Selection(indices, [contents.names[index] for index in indices], unused)
+    return Selection(indices, [contents.names[index] for index in indices], unused_names)
 
 
-def collect_batches(path: Path, batches: Iterable[Any], selection: Selection, how: Reading) -> list[Table]:
-    """Return batches or tables of Arrow as one table, or none without rows. Only now is the size of texts known."""
+def collect_batches(path: Path, batches: Iterable[Any], selection: Selection, options: Reading) -> list[Table]:
+    """Join Arrow batches or tables, and return a list with the one table, or an empty list if there are no rows.
+
+    The size limit is checked again here, because the size of text columns is not known earlier.
+    """
     arrow = optional_module("file", "pyarrow", "pyarrow")
     parts = []
     size = 0
@@ -72,11 +78,11 @@ def collect_batches(path: Path, batches: Iterable[Any], selection: Selection, ho
         parts.append(part)
     if not any(map(len, parts)):
         return []
-    return [frame_table(str(path), arrow.concat_tables(parts), how)._replace(dropped=selection.unused)]
+    return [frame_table(str(path), arrow.concat_tables(parts), options)._replace(dropped=selection.unused)]
 
 
 def _measure_memory() -> int:
-    """Return the bytes that this process can have at most."""
+    """Return the largest number of bytes of memory that this process may use."""
     limits = [resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA)]
-    installed = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return min([installed, *(limit for limit in limits if limit != resource.RLIM_INFINITY)])
+    physical_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    return min([physical_bytes, *(limit for limit in limits if limit != resource.RLIM_INFINITY)])

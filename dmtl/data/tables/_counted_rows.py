@@ -1,4 +1,4 @@
-"""The rows that count. All others are left out before their cells can decide anything."""
+"""Dropping the rows that the settings exclude, before their cells can influence the schema."""
 
 from __future__ import annotations
 
@@ -18,95 +18,121 @@ __all__ = ["drop_uncounted_rows", "find_gaps"]
 
 
 class _Counts(msgspec.Struct, frozen=True):
-    """What a table tells of its rows. Processes that divide a table each hold all its rows without a task."""
+    """The row counts that one table reports.
+
+    ``number`` identifies the table. ``named`` and ``unnamed`` count the rows with and without a task, and ``reasons``
+    counts the excluded rows by reason. Processes that share a table each hold all of its rows without a task.
+    """
 
     number: int
     named: int
     unnamed: int
     reasons: dict[str, int]
     has_texts: bool
-    """Whether the target has texts, among which NA is a class and no gap."""
+    """Whether the target has texts, among which NA is a class and not a missing value."""
     without_target: tuple[int, int]
-    """The rows that have no target if it holds numbers, and if it holds texts."""
+    """The number of rows without a target if the target is read as numbers, and if it is read as texts."""
 
 
-def drop_uncounted_rows(sources: Sources, tables: Sequence[Table], how: Reading) -> tuple[list[Table], list[str]]:
-    """Return the tables without the rows that the settings leave out, and notes on these. All ranks call it."""
-    if not (how.fill or how.counted_rows or how.row_weights):
+def drop_uncounted_rows(sources: Sources, tables: Sequence[Table], options: Reading) -> tuple[list[Table], list[str]]:
+    """Return the tables without the rows that the settings exclude, and notes on these rows.
+
+    All ranks must call this function.
+    """
+    if not (options.fill or options.counted_rows or options.row_weights):
         return [*tables], []
-    findings = {id(table): _find_rows(table, how) for table in tables}
+    findings = {id(table): _find_rows(table, options) for table in tables}
     answers = sources.ask("rows that count", tables, lambda table: findings[id(table)][0], _Counts)
     has_texts = any(answer.has_texts for answer in answers)
-    unnamed = sum({answer.number: answer.unnamed for answer in answers}.values())
-    # If most rows name no task, as below merged cells, they stay and are refused.
-    drops_unnamed = how.missing == "shrunk" and unnamed < sum(answer.named for answer in answers)
-    totals = {"without a task": unnamed if drops_unnamed else 0}
+    rows_without_task = sum({answer.number: answer.unnamed for answer in answers}.values())
+    # If most rows name no task, as below merged cells, these rows are kept and cause an error later.
+    drops_rows_without_task = options.missing == "shrunk" and rows_without_task < sum(
+        answer.named for answer in answers
+    )
+    totals = {"without a task": rows_without_task if drops_rows_without_task else 0}
     for reason in findings[id(tables[0])][0].reasons:
         totals[reason] = sum(answer.reasons.get(reason, 0) for answer in answers)
-    totals["without a target" if len(how.targets) == 1 else "without any target"] = sum(
+    totals["without a target" if len(options.targets) == 1 else "without any target"] = sum(
         answer.without_target[has_texts] for answer in answers
     )
-    kept = []
+    filtered_tables = []
     for table in tables:
-        _, named, counted = findings[id(table)]
-        kept.append(table.only(counted[has_texts] & (named | (not drops_unnamed))))
+        _, has_task, counted_masks = findings[id(table)]
+        filtered_tables.append(table.only(counted_masks[has_texts] & (has_task | (not drops_rows_without_task))))
     notes = [f"rows {reason}, which are left out: {total}" for reason, total in totals.items() if total]
-    if notes and how.revised:
-        sources.check_tasks_remain(kept, how)
-    return kept, notes
+    if notes and options.revised:
+        sources.check_tasks_remain(filtered_tables, options)
+    return filtered_tables, notes
 
 
-def _find_rows(table: Table, how: Reading) -> tuple[_Counts, Mask, list[Mask]]:
-    """Return the counts, which rows have a task, and which count if the target holds numbers and if it holds texts."""
-    rows = len(table.columns[how.targets[0]])
-    named = table.text(how.task).where(bool) if how.task in table.columns else np.ones(rows, np.bool_)
-    reasons = _find_reasons(table, how)
-    usable = ~np.any([np.zeros(rows, np.bool_), *reasons.values()], axis=0)
-    counted = [usable, usable]
+def _find_rows(table: Table, options: Reading) -> tuple[_Counts, Mask, list[Mask]]:
+    """Return the row counts of a table, the mask of the rows with a task, and two masks of the rows to keep.
+
+    The first of the two masks applies if the target holds numbers, and the second if it holds texts.
+    """
+    row_count = len(table.columns[options.targets[0]])
+    has_task = table.text(options.task).where(bool) if options.task in table.columns else np.ones(row_count, np.bool_)
+    reasons = _find_reasons(table, options)
+    is_usable = ~np.any([np.zeros(row_count, np.bool_), *reasons.values()], axis=0)
+    counted_masks = [is_usable, is_usable]
     has_texts = False
-    if how.fill and how.revised:
-        targets = table._replace(columns={name: table.columns[name] for name in how.targets}).only(usable)
-        texts = [name for name, column in targets.columns.items() if isinstance(column, Text)]
+    if options.fill and options.revised:
+        targets = table._replace(columns={name: table.columns[name] for name in options.targets}).only(is_usable)
+        text_targets = [name for name, column in targets.columns.items() if isinstance(column, Text)]
         has_texts = any(
-            (how.stored and name in how.names) or seen(targets.only(named[usable]), name, how).texts for name in texts
+            (options.stored and name in options.names) or seen(targets.only(has_task[is_usable]), name, options).texts
+            for name in text_targets
         )
-        counted = [usable.copy(), usable.copy()]
-        for is_text, mask in zip((False, True), counted, strict=True):
-            gaps = [find_gaps(targets, name, how, is_text and name in texts) for name in how.targets]
-            mask[usable] = ~np.all(gaps, axis=0)
-    of_numbers, of_texts = (int((named & usable & ~mask).sum()) for mask in counted)
-    by_reason = {reason: int((mask & named).sum()) for reason, mask in reasons.items()}
-    unnamed = int((~named).sum())
-    counts = _Counts(table.number, rows - unnamed, unnamed, by_reason, has_texts, (of_numbers, of_texts))
-    return counts, named, counted
+        counted_masks = [is_usable.copy(), is_usable.copy()]
+        for is_text, mask in zip((False, True), counted_masks, strict=True):
+            gaps = [find_gaps(targets, name, options, is_text and name in text_targets) for name in options.targets]
+            mask[is_usable] = ~np.all(gaps, axis=0)
+    missing_if_numbers, missing_if_texts = (int((has_task & is_usable & ~mask).sum()) for mask in counted_masks)
+    counts_by_reason = {reason: int((mask & has_task).sum()) for reason, mask in reasons.items()}
+    rows_without_task = int((~has_task).sum())
+    counts = _Counts(
+        table.number,
+        row_count - rows_without_task,
+        rows_without_task,
+        counts_by_reason,
+        has_texts,
+        (missing_if_numbers, missing_if_texts),
+    )
+    return counts, has_task, counted_masks
 
 
-def _find_reasons(table: Table, how: Reading) -> dict[str, Mask]:
-    """Return the rows of weight 0, and those that lack a weight, an exposure, an offset, a total or their level."""
+def _find_reasons(table: Table, options: Reading) -> dict[str, Mask]:
+    """Return a mask of the excluded rows for each reason.
+
+    A row is excluded if its weight or number of trials is 0, or if it lacks its weight, exposure, offset, number of
+    trials or group within the task.
+    """
     reasons = {}
-    if how.counted_rows:
-        for name in (*how.row_values, *list_columns(how.formula.offset if how.formula else "")):
-            reasons[f"without a value of {name!r}"] = find_gaps(table, name, how, is_text=False)
-        if how.formula and how.formula.level:
-            reasons[f"without a value of {how.formula.level!r}"] = find_gaps(table, how.group, how, is_text=True)
-    for name in filter(None, (how.row_weights, how.trials) if how.counted_rows or how.revised else ()):
-        reasons[f"whose {name!r} is 0"] = _find_zeros(table, name, how)
+    if options.counted_rows:
+        for name in (*options.row_values, *list_columns(options.formula.offset if options.formula else "")):
+            reasons[f"without a value of {name!r}"] = find_gaps(table, name, options, is_text=False)
+        if options.formula and options.formula.level:
+            reasons[f"without a value of {options.formula.level!r}"] = find_gaps(
+                table, options.group, options, is_text=True
+            )
+    for name in filter(None, (options.row_weights, options.trials) if options.counted_rows or options.revised else ()):
+        reasons[f"whose {name!r} is 0"] = _find_zeros(table, name, options)
     return reasons
 
 
-def find_gaps(table: Table, name: str, how: Reading, is_text: bool) -> Mask:
-    """Return which rows have no value in a column of texts or of numbers, whatever its decimal mark is."""
+def find_gaps(table: Table, name: str, options: Reading, is_text: bool) -> Mask:
+    """Return the mask of the rows that have no value in a text or numeric column, whatever its decimal mark is."""
     column = table.columns[name]
     if is_text:
-        return ~as_names(table, name, how).where(bool)
+        return ~as_names(table, name, options).where(bool)
     if isinstance(column, Text):
-        return np.isin(column.kinds(how.gaps), GAPS)[column.codes]
-    return np.isnan(as_numbers(table, name, how))
+        return np.isin(column.kinds(options.gaps), GAPS)[column.codes]
+    return np.isnan(as_numbers(table, name, options))
 
 
-def _find_zeros(table: Table, name: str, how: Reading) -> Mask:
+def _find_zeros(table: Table, name: str, options: Reading) -> Mask:
     column = table.columns[name]
     if isinstance(column, Text):
         return column.where(lambda cell: likeness(cell) == 0 or cell.lower() == "false")
-    zeros: Mask = as_numbers(table, name, how) == 0
+    zeros: Mask = as_numbers(table, name, options) == 0
     return zeros

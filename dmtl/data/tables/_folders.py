@@ -1,4 +1,4 @@
-"""The data files below a folder: ``visits/north.csv``, ``visits/part-0.csv``, ``visits/clinic=north/000000_0``."""
+"""Listing the data files in a folder, such as ``north.csv``, ``part-0.csv`` or ``clinic=north/000000_0``."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ __all__ = ["Member", "list_folder"]
 _NULL_PARTITION = "__HIVE_DEFAULT_PARTITION__"
 """The name that writers give to a missing value of a partition column."""
 _PART = re.compile(r"part[-._]([mr]-)?\d|data_\d+\.parquet|\d+\.part$|0\d{5}_\d|\d{8}_\d{6}_\d{5}_")
-"""How Spark, Hadoop, Arrow, DuckDB, Dask, Hive and Athena begin the names of the files of one table."""
+"""The prefixes that Spark, Hadoop, Arrow, DuckDB, Dask, Hive and Athena give to the part files of a table."""
 _MARK = re.compile(r"\.|~\$|_[^.=]*$")
-"""How programs name the files and folders that they make for themselves, such as _SUCCESS."""
+"""The names of the files and folders that programs create for their own use, such as _SUCCESS."""
 _ARRAYS = (".npz", ".svm", ".libsvm", ".mat", ".h5", ".hdf5")
 
 
@@ -32,55 +32,89 @@ class Member(NamedTuple):
 
     path: Path
     partition: Mapping[str, str]
-    """The values of the columns that its path names."""
+    """The values of the partition columns in the file's path."""
 
     @property
     def is_part(self) -> bool:
-        """Whether its name or its place shows that it is a part of a table."""
+        """Whether the name or the folder of the file shows that it is one part of a larger table."""
         return bool(self.partition or _PART.match(self.path.name)) and suffix(self.path) not in _ARRAYS
 
 
-def list_folder(folder: Path, how: Reading) -> tuple[list[Member], list[Path]]:
-    """Return the data files below a folder in order, and all other files that may hold data."""
-    table = next(path for path in (folder.resolve(), *folder.resolve().parents) if not re.search("=|^data$", path.name))
-    if log := find_log(table):
-        raise ConfigError(f"{str(folder)!r} lies in a table of {log}, and may hold deleted rows. Give {str(table)!r}.")
-    members = [one for one in _walk(folder, {}, set()) if stem(one.path).upper() not in how.rules.ignored_stems]
-    tiers = how.rules.suffix_tiers
-    kinds = {one.path: _find_suffix(one) if how.revised else suffix(one.path) for one in members if one.path.is_file()}
-    files = [one for one in members if any(kinds.get(one.path) in tier for tier in tiers)]
-    at_top = [one for one in files if one.path.parent == folder]
-    if not at_top and leaf_files(folder):  # LEAF keeps its raw data beside its results.
-        files = [one for one in files if one.partition]
-    parts = [one for one in files if one.is_part and (one.partition or one.path.parent == folder or not at_top)]
-    if parts and (how.revised or not at_top):
-        suffixes = {kinds[one.path] for one in parts}
-        chosen = [one for one in files if kinds[one.path] in suffixes]
-        chosen = [one for one in chosen if one.is_part or one.path.parent == folder or ".parquet" in suffixes]
+def list_folder(folder: Path, options: Reading) -> tuple[list[Member], list[Path]]:
+    """Return the data files to read below a folder, in order, and the ignored files that may also hold data."""
+    table_folder = next(
+        path for path in (folder.resolve(), *folder.resolve().parents) if not re.search("=|^data$", path.name)
+    )
+    if log_format := find_log(table_folder):
+        raise ConfigError(
+            f"{str(folder)!r} lies in a table of {log_format}, and may hold deleted rows. Give {str(table_folder)!r}."
+        )
+    members = [
+        member for member in _walk(folder, {}, set()) if stem(member.path).upper() not in options.rules.ignored_stems
+    ]
+    tiers = options.rules.suffix_tiers
+    suffix_by_path = {
+        member.path: _find_suffix(member) if options.revised else suffix(member.path)
+        for member in members
+        if member.path.is_file()
+    }
+    files = [member for member in members if any(suffix_by_path.get(member.path) in tier for tier in tiers)]
+    top_files = [member for member in files if member.path.parent == folder]
+    if not top_files and leaf_files(folder):  # LEAF keeps its raw data beside its results.
+        files = [member for member in files if member.partition]
+    parts = [
+        member
+        for member in files
+        if member.is_part and (member.partition or member.path.parent == folder or not top_files)
+    ]
+    if parts and (options.revised or not top_files):
+        suffixes = {suffix_by_path[member.path] for member in parts}
+        data_files = [member for member in files if suffix_by_path[member.path] in suffixes]
+        data_files = [
+            member for member in data_files if member.is_part or member.path.parent == folder or ".parquet" in suffixes
+        ]
     else:
-        chosen = next(filter(None, ([one for one in at_top or files if kinds[one.path] in tier] for tier in tiers)), [])
-        # A workbook gives way to a file of the same name that was exported from it.
-        exported = {stem(one.path) for one in chosen if not kinds[one.path].startswith(".xls")}
-        chosen = [one for one in chosen if not kinds[one.path].startswith(".xls") or stem(one.path) not in exported]
-    return chosen, sorted({one.path for one in members} - {one.path for one in chosen})
+        data_files = next(
+            filter(
+                None,
+                ([member for member in top_files or files if suffix_by_path[member.path] in tier] for tier in tiers),
+            ),
+            [],
+        )
+        # A workbook is skipped if another file has the same name, since that file was exported from it.
+        exported_stems = {
+            stem(member.path) for member in data_files if not suffix_by_path[member.path].startswith(".xls")
+        }
+        data_files = [
+            member
+            for member in data_files
+            if not suffix_by_path[member.path].startswith(".xls") or stem(member.path) not in exported_stems
+        ]
+    return data_files, sorted({member.path for member in members} - {member.path for member in data_files})
 
 
 def _find_suffix(member: Member) -> str:
-    """Return the suffix that a file has, or should have."""
+    """Return the suffix of a file's format, which is inferred if the file's name does not show it."""
     if is_parquet(member.path):
         return ".parquet"
     return ".csv" if member.is_part and suffix(member.path) in ("", ".part") else suffix(member.path)
 
 
-def _walk(folder: Path, partition: Mapping[str, str], visited: set[Path]) -> Iterator[Member]:
-    """Yield the files below a folder, and the folders that cannot be read as a part of it."""
-    visited.add(folder.resolve())
+def _walk(folder: Path, partition: Mapping[str, str], visited_folders: set[Path]) -> Iterator[Member]:
+    """Yield the files below a folder, and the subfolders that are unreadable, already visited or tables with a log."""
+    visited_folders.add(folder.resolve())
     for path in sorted(folder.iterdir(), key=lambda path: name_order(path.name)):
         if _MARK.match(path.name):
             continue
-        if path.is_dir() and os.access(path, os.R_OK | os.X_OK) and not (path.resolve() in visited or find_log(path)):
+        if (
+            path.is_dir()
+            and os.access(path, os.R_OK | os.X_OK)
+            and not (path.resolve() in visited_folders or find_log(path))
+        ):
             name, equals, value = path.name.partition("=")
             cell = "" if value == _NULL_PARTITION else tidy(unquote(value))
-            yield from _walk(path, {**partition, tidy(unquote(name)): cell} if name and equals else partition, visited)
+            yield from _walk(
+                path, {**partition, tidy(unquote(name)): cell} if name and equals else partition, visited_folders
+            )
         else:
             yield Member(path, partition)

@@ -1,4 +1,4 @@
-"""HDF5 files with a group of arrays for each task."""
+"""Reading HDF5 files with a group of arrays for each task."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _MOST_NAMES = 5
 
 
 class DatasetReader:
-    """Reads the data sets of one HDF5 file, which may declare any size."""
+    """A reader of the data sets of one HDF5 file that limits their total size, since a file may declare any size."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -46,11 +46,11 @@ class _Group(NamedTuple):
     path: GroupPath
     datasets: Mapping[str, Any]
     links: list[str]
-    """names of its soft and external links, which are never followed: they could lead to any file of the machine"""
+    """The names of the soft and external links, which are never followed because they could lead to any file."""
 
 
 class _Splits(NamedTuple):
-    """The names of groups that divide the rows of a task, in lower case."""
+    """The lower-case names of the groups that split a task into training, validation and test rows."""
 
     names: frozenset[str]
     test: frozenset[str]
@@ -58,70 +58,84 @@ class _Splits(NamedTuple):
 
 
 def flatten_rows(array: Any) -> Any:
-    """Return an array with the numbers of each row, such as the pixels of an image, side by side."""
+    """Return an array in which all axes after the first, such as those of an image, are flattened into one."""
     return array.reshape(len(array), prod(array.shape[1:])) if array.ndim > 2 else array
 
 
 def list_members(h5py: Any, group: Any) -> dict[str, Any]:
-    """Return the members of a group without its links to other places."""
+    """Return the members of a group, without soft and external links."""
     return {name: group[name] for name in group if isinstance(group.get(name, getlink=True), h5py.HardLink)}
 
 
-def read_hdf5(path: Path, how: Reading) -> list[Table]:
-    """Read a group of arrays for each task, at any depth, or the arrays at the top."""
+def read_hdf5(path: Path, options: Reading) -> list[Table]:
+    """Return a table for each group of arrays at any depth, or one table for the arrays at the top level."""
     h5py = optional_module("file", "h5py", "h5py", "formats")
     read_dataset = DatasetReader(path)
     tables = []
     try:
         with h5py.File(path, "r") as file:
-            groups, notes = _choose_groups(path, list(_walk(h5py, path, file, (), set())), how)
+            groups, notes = _choose_groups(path, list(_walk(h5py, path, file, (), set())), options)
             splits = _find_splits(groups)
-            task_paths = {at: tuple(part for part in at if part.lower() not in splits.names) for at in groups}
+            task_paths = {
+                group_path: tuple(part for part in group_path if part.lower() not in splits.names)
+                for group_path in groups
+            }
             names = _name_tasks({*task_paths.values()})
             notes += filter(None, [splits.note])
-            for number, at in enumerate(sorted(groups, key=lambda at: [*map(name_order, at)]), 1):
-                name = names[task_paths[at]]
-                if how.keep and name and not how.keep(name):
+            for number, group_path in enumerate(
+                sorted(groups, key=lambda group_path: [*map(name_order, group_path)]), 1
+            ):
+                name = names[task_paths[group_path]]
+                if options.keep and name and not options.keep(name):
                     continue
-                columns = _read_columns(groups[at], read_dataset)
+                columns = _read_columns(groups[group_path], read_dataset)
                 if splits.names and columns:
-                    is_test = any(part.lower() in splits.test for part in at)
+                    is_test = any(part.lower() in splits.test for part in group_path)
                     columns["test"] = np.full(len(next(iter(columns.values()))), is_test)
                 unit = "array" if any(column.ndim > 1 for column in columns.values()) else "column"
-                part = f"group {'/'.join(at)!r}" if at else ""
+                part = f"group {'/'.join(group_path)!r}" if group_path else ""
                 tables.append(Table(str(path), unit, columns, name, part, number, notes=tuple(notes)))
     except Exception as error:
         raise unreadable(repr(str(path)), error, "Write a group with arrays x and y for each task.") from error
     return tables
 
 
-def _walk(h5py: Any, path: Path, group: Any, at: GroupPath, visited: set[Any]) -> Iterator[_Group]:
+def _walk(h5py: Any, path: Path, group: Any, group_path: GroupPath, visited_ids: set[Any]) -> Iterator[_Group]:
     """Yield a group and all groups below it, each once."""
-    NESTING.check(path, len(at))
-    visited.add(group.id)
+    NESTING.check(path, len(group_path))
+    visited_ids.add(group.id)
     members = list_members(h5py, group)
     datasets = {name: member for name, member in members.items() if isinstance(member, h5py.Dataset)}
-    yield _Group(at, datasets, [name for name in group if name not in members])
+    yield _Group(group_path, datasets, [name for name in group if name not in members])
     for name, member in members.items():
-        if isinstance(member, h5py.Group) and member.id not in visited:
-            yield from _walk(h5py, path, member, (*at, name), visited)
+        if isinstance(member, h5py.Group) and member.id not in visited_ids:
+            yield from _walk(h5py, path, member, (*group_path, name), visited_ids)
 
 
 def _choose_groups(
-    path: Path, groups: list[_Group], how: Reading
+    path: Path, groups: list[_Group], options: Reading
 ) -> tuple[dict[GroupPath, Mapping[str, Any]], list[str]]:
-    """Return the data sets of the groups that hold rows, and a note on links; raise ConfigError if rows are links."""
-    wanted = {*how.wanted, "x", "X"}
-    filled = {group.path: group.datasets for group in groups if group.datasets}
-    chosen = {at: datasets for at, datasets in filled.items() if wanted & datasets.keys()}
-    chosen = chosen or {at: datasets for at, datasets in filled.items() if at or len(filled) == 1}
+    """Return the data sets of the groups that hold rows, and a note on ignored links.
+
+    Raise ConfigError if the required data are behind links.
+    """
+    wanted_names = {*options.wanted, "x", "X"}
+    nonempty_groups = {group.path: group.datasets for group in groups if group.datasets}
+    data_groups = {
+        group_path: datasets for group_path, datasets in nonempty_groups.items() if wanted_names & datasets.keys()
+    }
+    data_groups = data_groups or {
+        group_path: datasets
+        for group_path, datasets in nonempty_groups.items()
+        if group_path or len(nonempty_groups) == 1
+    }
     links = [(*group.path, name) for group in groups for name in group.links]
-    if needed := [link for link in links if link[-1] in wanted or not chosen]:
+    if needed_links := [link for link in links if link[-1] in wanted_names or not data_groups]:
         raise ConfigError(
-            f"{str(path)!r} has its data in links, which are not followed: {_list_paths(needed)}. "
+            f"{str(path)!r} has its data in links, which are not followed: {_list_paths(needed_links)}. "
             f"Copy them into the file, or give a folder with one file for each task."
         )
-    return chosen, [f"links are not followed, so these are left out: {_list_paths(links)}"] if links else []
+    return data_groups, [f"links are not followed, so these are left out: {_list_paths(links)}"] if links else []
 
 
 def _list_paths(paths: list[GroupPath]) -> str:
@@ -140,13 +154,13 @@ def _find_splits(paths: Collection[GroupPath]) -> _Splits:
 
 
 def _name_tasks(paths: Collection[GroupPath]) -> dict[GroupPath, str]:
-    """Name each task by its group; if two would have one name, by the parts of the paths in which tasks differ."""
+    """Name each task by its group, or by the differing parts of the paths if two tasks would get the same name."""
     names = {path: tidy(path[-1]) if path else "" for path in paths}
     if len({*names.values()}) == len(names):
         return names
-    shortest = min(map(len, paths))
-    start = min(_count_common_parts(paths), max(shortest - 1, 0))
-    end = min(_count_common_parts([path[::-1] for path in paths]), max(shortest - start - 1, 0))
+    min_depth = min(map(len, paths))
+    start = min(_count_common_parts(paths), max(min_depth - 1, 0))
+    end = min(_count_common_parts([path[::-1] for path in paths]), max(min_depth - start - 1, 0))
     return {path: tidy("/".join(path[start : len(path) - end])) for path in paths}
 
 
@@ -157,6 +171,6 @@ def _count_common_parts(paths: Collection[GroupPath]) -> int:
 
 
 def _read_columns(datasets: Mapping[str, Any], read_dataset: DatasetReader) -> dict[str, Any]:
-    """Return the arrays of a group, without single numbers."""
+    """Return the arrays of a group, without scalars."""
     arrays = {name: flatten_rows(read_dataset(dataset)) for name, dataset in datasets.items() if dataset.shape}
     return {name: Text.of(array) if array.dtype.kind == "O" else array for name, array in arrays.items()}

@@ -1,6 +1,6 @@
-"""Tables of Delta Lake, Iceberg and Hudi. Only their log says which of the files in their folder are current.
+"""Reading tables of Delta Lake, Iceberg and Hudi, whose transaction log says which of their files are current.
 
-The path of a table is its folder. Where a folder holds several tables, the path of a log chooses one.
+The path of a table is its folder. Where a folder holds several tables, the path of a log selects one of them.
 """
 
 from __future__ import annotations
@@ -22,30 +22,30 @@ from dmtl.data.tables.table import Reading, Table, unreadable
 __all__ = ["explain_several_tables", "find_log", "read_logged"]
 
 _Opened = tuple[Contents, Callable[[list[str]], Iterable[Any]]]
-"""What a table holds, and a function that reads some of its columns in batches."""
+"""The metadata of a table, and a function that reads the given columns in batches."""
 
 
 class _Format(NamedTuple):
     pattern: str
-    """The path of its log below the folder."""
+    """The glob pattern of the log, relative to the table's folder."""
     package: str
     open: Callable[[Any, Path, list[Path]], _Opened]
-    """It takes pyarrow, the folder and the paths of the log."""
+    """The function that opens a table, given the module pyarrow, the folder and the paths of the log."""
 
 
 def find_log(path: Path) -> str:
-    """Return the format of a table with a log, given its folder or its log; empty for any other path."""
+    """Return the format of a table with a transaction log, given its folder or its log, or else an empty string."""
     return next(iter(_list_logs(path)), "")
 
 
 def _list_logs(path: Path) -> dict[str, list[Path]]:
     """Return the paths of the logs of each format, with the highest version first."""
     logs = {}
-    for name, form in _FORMATS.items():
-        if path.absolute().match(form.pattern) and path.exists():
+    for name, table_format in _FORMATS.items():
+        if path.absolute().match(table_format.pattern) and path.exists():
             return {name: [path.absolute()]}
-        inside_log = form.pattern.removeprefix(f"{path.name}/")
-        if matches := glob(form.pattern, root_dir=path) or glob(inside_log, root_dir=path):
+        inner_pattern = table_format.pattern.removeprefix(f"{path.name}/")
+        if matches := glob(table_format.pattern, root_dir=path) or glob(inner_pattern, root_dir=path):
             logs[name] = [path / match for match in sorted(matches, key=name_order, reverse=True)]
     return logs
 
@@ -56,22 +56,24 @@ def explain_several_tables(folder: Path, choices: list[str]) -> ConfigError:
     return ConfigError(f"{str(folder)!r} holds {tables}. Give the path of the one to read: {list_some(choices, 5)}.")
 
 
-def read_logged(path: Path, how: Reading) -> list[Table]:
+def read_logged(path: Path, options: Reading) -> list[Table]:
     """Read the current rows of a table, in an order that is the same for every process."""
-    logs_of = _list_logs(path)
-    if len(logs_of) > 1:
-        folders = {name: path / _FORMATS[name].pattern.partition("/")[0] for name in logs_of}
+    logs_by_format = _list_logs(path)
+    if len(logs_by_format) > 1:
+        folders = {name: path / _FORMATS[name].pattern.partition("/")[0] for name in logs_by_format}
         raise explain_several_tables(path, [f"{str(log)!r} ({name})" for name, log in folders.items()])
-    ((name, logs),) = logs_of.items()
-    form = _FORMATS[name]
-    folder = logs[0].parents[form.pattern.count("/")].resolve()
+    ((name, logs),) = logs_by_format.items()
+    table_format = _FORMATS[name]
+    folder = logs[0].parents[table_format.pattern.count("/")].resolve()
     arrow = optional_module("file", "pyarrow", "pyarrow")
     try:
-        contents, read_batches = form.open(arrow, folder, logs)
-        selection = select_contents(path, contents, how)
-        return collect_batches(path, read_batches(selection.names), selection, how)
+        contents, read_batches = table_format.open(arrow, folder, logs)
+        selection = select_contents(path, contents, options)
+        return collect_batches(path, read_batches(selection.names), selection, options)
     except ImportError as error:
-        raise ConfigError(f"{str(path)!r} is a table of {name}, which needs: pip install {form.package}") from error
+        raise ConfigError(
+            f"{str(path)!r} is a table of {name}, which needs: pip install {table_format.package}"
+        ) from error
     except Exception as error:
         raise unreadable(f"the {name} table {str(path)!r}", error, "Export its rows as Parquet.") from error
 
@@ -82,7 +84,7 @@ def _open_delta(arrow: Any, folder: Path, logs: list[Path]) -> _Opened:
     schema = arrow.schema(table.schema().to_arrow())
     actions = arrow.table(table.get_add_actions(flatten=True))
 
-    def list_known(field: str) -> list[Any]:
+    def list_field_values(field: str) -> list[Any]:
         return [*actions[field].drop_null().to_pylist()] if field in actions.column_names else []
 
     def read_batches(names: list[str]) -> Iterable[Any]:
@@ -91,16 +93,16 @@ def _open_delta(arrow: Any, folder: Path, logs: list[Path]) -> _Opened:
             files = systems.SubTreeFileSystem(str(folder), systems.LocalFileSystem())
             dataset = table.to_pyarrow_dataset(filesystem=files)
         except deltalake.exceptions.DeltaProtocolError:
-            return query(names)
+            return query_engine(names)
         parts = sorted(dataset.get_fragments(), key=lambda part: name_order(part.path))
         return (part.to_table(dataset.schema, columns=names) for part in parts)
 
-    def query(names: list[str]) -> Iterable[Any]:
-        """Read by the library's own engine, which follows deletion vectors and mapped columns."""
+    def query_engine(names: list[str]) -> Iterable[Any]:
+        """Read columns with the library's query engine, which supports deletion vectors and column mapping."""
         if not hasattr(table, "scan"):
             raise ConfigError(f"{str(folder)!r} needs a later version of its library: pip install --upgrade deltalake")
         is_outside = re.compile(r"^(/|[\w+.-]+:/)|(^|/)\.\./").search
-        if any(map(is_outside, list_known("path"))) or "p" in list_known("deletion_vector.storageType"):
+        if any(map(is_outside, list_field_values("path"))) or "p" in list_field_values("deletion_vector.storageType"):
             raise ValueError("its log names files outside its folder")
         engine = deltalake.QueryBuilder()
         # With several partitions, the rows would arrive in another order each time.
@@ -110,7 +112,9 @@ def _open_delta(arrow: Any, folder: Path, logs: list[Path]) -> _Opened:
         types = arrow.schema([schema.field(name) for name in names])
         return (batch.cast(types) for batch in arrow.RecordBatchReader.from_stream(batches))
 
-    return Contents(schema.names, sum(list_known("num_records")), sum(list_known("size_bytes"))), read_batches
+    return Contents(
+        schema.names, sum(list_field_values("num_records")), sum(list_field_values("size_bytes"))
+    ), read_batches
 
 
 def _open_iceberg(arrow: Any, folder: Path, logs: list[Path]) -> _Opened:
@@ -129,7 +133,7 @@ def _open_iceberg(arrow: Any, folder: Path, logs: list[Path]) -> _Opened:
 
 
 def _choose_metadata(folder: Path, logs: list[Path], parse: Callable[[Path], Any]) -> Any:
-    """Return the current metadata of an Iceberg table; raise ConfigError if only its catalogue could tell.
+    """Return the current metadata of an Iceberg table; raise ConfigError if only its catalogue could identify them.
 
     A dropped table leaves its files behind, and so does a commit that has lost against another of the same version.
     """
@@ -137,21 +141,23 @@ def _choose_metadata(folder: Path, logs: list[Path], parse: Callable[[Path], Any
     if len(logs) > 1 and hint.is_file():
         version = read_text(hint).strip()
         logs = [log for log in logs if {version, f"v{version}"} & {log.name, log.name.partition(".")[0]}] or logs
-    superseded: set[str] = set()
+    superseded_names: set[str] = set()
     last_versions: dict[Any, list[str]] = {}
     candidates = {}
     for log in logs:
-        if log.name not in superseded:
+        if log.name not in superseded_names:
             metadata = parse(log)
-            superseded.update(entry.metadata_file.rpartition("/")[2] for entry in metadata.metadata_log)
+            superseded_names.update(entry.metadata_file.rpartition("/")[2] for entry in metadata.metadata_log)
             number = re.findall(r"\d+", log.name)[:1]
             if last_versions.setdefault(metadata.table_uuid, number) == number:
                 candidates[log] = metadata
-    current = [log for log in candidates if log.name not in superseded]
-    current.sort(key=lambda log: -candidates[log].last_updated_ms)
-    if len(current) > 1:
-        raise explain_several_tables(folder, [f"{str(current[0])!r} (written last)", *map(repr, map(str, current[1:]))])
-    return candidates[current[0]]
+    current_logs = [log for log in candidates if log.name not in superseded_names]
+    current_logs.sort(key=lambda log: -candidates[log].last_updated_ms)
+    if len(current_logs) > 1:
+        raise explain_several_tables(
+            folder, [f"{str(current_logs[0])!r} (written last)", *map(repr, map(str, current_logs[1:]))]
+        )
+    return candidates[current_logs[0]]
 
 
 def _open_hudi(arrow: Any, folder: Path, logs: list[Path]) -> _Opened:

@@ -1,4 +1,4 @@
-"""The decimal marks of tables: what their numbers prove, and what holds for numbers such as 1,234."""
+"""Inferring the decimal marks of tables from their unambiguous numbers, to read ambiguous ones such as 1,234."""
 
 from __future__ import annotations
 
@@ -12,57 +12,70 @@ from dmtl.data.tables.table import Reading, Table, Text
 __all__ = ["assign_marks", "marks_by_separator", "proven_marks", "with_marks"]
 
 
-def proven_marks(counts: Mapping[str, Seen], numeric: Collection[str]) -> dict[str, str]:
-    """Return the decimal marks of each column of numbers, and under the empty name those of all."""
-    by_column = {name: count.marks for name, count in counts.items() if name in numeric and count.marks}
-    used = "".join(by_column.values())
-    return by_column | {"": "".join(mark for mark in MARKS if mark in used)}
+def proven_marks(counts: Mapping[str, Seen], numeric_columns: Collection[str]) -> dict[str, str]:
+    """Return the decimal marks that the unambiguous numbers of each numeric column use.
+
+    The empty key holds the marks of all these columns together.
+    """
+    marks_by_column = {name: count.marks for name, count in counts.items() if name in numeric_columns and count.marks}
+    all_marks = "".join(marks_by_column.values())
+    return marks_by_column | {"": "".join(mark for mark in MARKS if mark in all_marks)}
 
 
 def marks_by_separator(files: Iterable[tuple[str, str]]) -> dict[str, str]:
-    """Return the one decimal mark of the files with each separator, or none; ``files`` are (separator, marks)."""
+    """Return the common decimal mark of the files with each separator, or an empty string if they disagree.
+
+    ``files`` holds a pair of the separator and the decimal marks for each file.
+    """
     marks: dict[str, str] = {}
     for separator, mark in files:
         if mark:
-            consistent = mark in MARKS and marks.get(separator, mark) == mark
-            marks[separator] = mark if consistent else ""
+            is_consistent = mark in MARKS and marks.get(separator, mark) == mark
+            marks[separator] = mark if is_consistent else ""
     return marks
 
 
-def assign_marks(table: Table, proven: dict[str, str], marks: Mapping[str, str], given: str, only_file: bool) -> Table:
-    """Return a table of a run with the marks that it proves, and the mark of its columns that prove none.
+def assign_marks(
+    table: Table, column_marks: dict[str, str], marks: Mapping[str, str], stated_mark: str, is_only_file: bool
+) -> Table:
+    """Return a training table with its proven decimal marks, and the default mark for columns that prove none.
 
-    ``marks`` are those of ``marks_by_separator``, and ``given`` is the setting. Where there are several files, the
-    setting is only for those that prove no mark.
+    ``marks`` is the result of ``marks_by_separator``, and ``stated_mark`` is the user's setting. If there are several
+    files, the setting applies only to the files that prove no mark.
     """
-    if proven[""] in MARKS and not (given and only_file):
-        usual = proven[""]
-    elif given:
-        usual = given
-    elif table.separator == ";" and not proven[""]:
-        usual = marks.get(";", "")
+    if column_marks[""] in MARKS and not (stated_mark and is_only_file):
+        default_mark = column_marks[""]
+    elif stated_mark:
+        default_mark = stated_mark
+    elif table.separator == ";" and not column_marks[""]:
+        default_mark = marks.get(";", "")
     else:
-        usual = ""
-    return table._replace(marks=proven, usual=usual)
+        default_mark = ""
+    return table._replace(marks=column_marks, usual=default_mark)
 
 
-def with_marks(table: Table, schema: Schema, how: Reading) -> Table:
-    """Return new rows with their decimal marks.
+def with_marks(table: Table, schema: Schema, options: Reading) -> Table:
+    """Return a table of new rows with its decimal marks.
 
-    Other rows may prove a mark that the schema leaves open, but never change a number that could be read alone.
+    Other rows may prove a mark that the schema leaves open, but they never change a number that is unambiguous alone.
     """
-    numeric = [name for name in schema.columns if name not in schema.categories]
-    numeric += [name for name in (schema.row_weights, schema.exposure) if name in table.columns]
-    proven = proven_marks({name: seen(table, name, how) for name in numeric}, numeric)
-    columns = [table.columns[name] for name in numeric]
-    ambiguous = "".join(cell for column in columns if isinstance(column, Text) for cell in column.of_kind(Kind.EITHER))
-    stored = schema.marks.get(table.separator, "")
-    fallback = stored if schema.commas or "," not in ambiguous else ""
-    usual = how.decimal or (proven[""] if proven[""] in MARKS else fallback)
-    return table._replace(marks=proven, usual=usual, expected=_expected_mark(table.separator, schema, ambiguous))
+    numeric_columns = [name for name in schema.columns if name not in schema.categories]
+    numeric_columns += [name for name in (schema.row_weights, schema.exposure) if name in table.columns]
+    column_marks = proven_marks({name: seen(table, name, options) for name in numeric_columns}, numeric_columns)
+    columns = [table.columns[name] for name in numeric_columns]
+    ambiguous_text = "".join(
+        cell for column in columns if isinstance(column, Text) for cell in column.of_kind(Kind.EITHER)
+    )
+    stored_mark = schema.marks.get(table.separator, "")
+    fallback = stored_mark if schema.commas or "," not in ambiguous_text else ""
+    default_mark = options.decimal or (column_marks[""] if column_marks[""] in MARKS else fallback)
+    return table._replace(
+        marks=column_marks, usual=default_mark, expected=_expected_mark(table.separator, schema, ambiguous_text)
+    )
 
 
-def _expected_mark(separator: str, schema: Schema, ambiguous: str) -> str:
-    if "." in ambiguous:
+def _expected_mark(separator: str, schema: Schema, ambiguous_text: str) -> str:
+    """Return the decimal mark that the model expects in ambiguous numbers, or else an empty string."""
+    if "." in ambiguous_text:
         return schema.marks.get(separator, "" if separator == ";" else ".")
     return schema.marks.get(separator, "") if schema.commas else ""

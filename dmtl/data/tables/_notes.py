@@ -1,4 +1,4 @@
-"""Notes for the user on what was decided about columns and could have been otherwise."""
+"""Notes for the user on those decisions about columns that could have been made differently."""
 
 from __future__ import annotations
 
@@ -15,57 +15,64 @@ from dmtl.data.tables.table import IDENTIFIER, Reading, shown
 __all__ = ["describe_schema", "list_names"]
 
 
-def describe_schema(schema: Schema, counts: Mapping[str, Seen], empty: Sequence[str], how: Reading) -> Iterator[str]:
-    """Yield the notes on a schema; ``empty`` are the columns without a value."""
-    if empty:
-        yield f"columns without a value are left out: {list_names(empty)}"
+def describe_schema(
+    schema: Schema, counts: Mapping[str, Seen], empty_columns: Sequence[str], options: Reading
+) -> Iterator[str]:
+    """Yield the notes on a schema. ``empty_columns`` names the columns that have no value at all."""
+    if empty_columns:
+        yield f"columns without a value are left out: {list_names(empty_columns)}"
     if not (schema.columns or schema.width):
         yield "there are no features, so only intercepts are learnt"
-    yield from _describe_role("group", "decides which rows stay together", schema, how)
-    yield from _describe_role("test", "marks the test rows", schema, how)
-    numeric = {name: counts[name] for name in schema.columns if name not in schema.categories}
-    yield from _describe_numbers(numeric, how)
+    yield from _describe_role("group", "decides which rows stay together", schema, options)
+    yield from _describe_role("test", "marks the test rows", schema, options)
+    numeric_counts = {name: counts[name] for name in schema.columns if name not in schema.categories}
+    yield from _describe_numbers(numeric_counts, options)
     if schema.categories:
         yield f"columns of categories: {list_names(schema.categories)}"
     for name, texts in schema.categories.items():
-        yield from _describe_categories(name, texts, counts[name], how)
-    gaps = {name: count.gaps for name, count in numeric.items() if count.gaps}
-    if how.fill and gaps:
-        yield f"missing numbers, which are filled in: {sum(gaps.values())} in {list_names(gaps)}"
+        yield from _describe_categories(name, texts, counts[name], options)
+    gap_counts = {name: count.gaps for name, count in numeric_counts.items() if count.gaps}
+    if options.fill and gap_counts:
+        yield f"missing numbers, which are filled in: {sum(gap_counts.values())} in {list_names(gap_counts)}"
 
 
-def _describe_role(role: str, effect: str, schema: Schema, how: Reading) -> Iterator[str]:
-    if getattr(how, role):
+def _describe_role(role: str, effect: str, schema: Schema, options: Reading) -> Iterator[str]:
+    """Yield a note if a column is, or nearly is, called ``group`` or ``test`` and no setting names it."""
+    if getattr(options, role):
         return
-    similar = [name for name in schema.columns if name.lower() == role]
+    similar_names = [name for name in schema.columns if name.lower() == role]
     if getattr(schema, role):
         yield f"the column {role!r} {effect} and is no feature" + advise(f"data.{role}", "none", "; {} makes it one")
-    elif similar:
-        yield f"the column {similar[0]!r} is a feature" + advise(f"data.{role}", similar[0], f"; with {{}} it {effect}")
+    elif similar_names:
+        yield f"the column {similar_names[0]!r} is a feature" + advise(
+            f"data.{role}", similar_names[0], f"; with {{}} it {effect}"
+        )
 
 
-def _describe_numbers(counts: Mapping[str, Seen], how: Reading) -> Iterator[str]:
+def _describe_numbers(counts: Mapping[str, Seen], options: Reading) -> Iterator[str]:
     identifiers = [name for name, count in counts.items() if IDENTIFIER.fullmatch(name) and not count.fractions]
     for name in identifiers[:10]:
         yield f"the column {name!r} is a feature" + advise(
-            "data.drop", (*how.drop, name), "; {} leaves identifiers out"
+            "data.drop", (*options.drop, name), "; {} leaves identifiers out"
         )
     for name in [name for name, count in counts.items() if count.padded][:10]:
-        as_text = advise("data.text", (*how.text, name), "; {} makes them categories")
-        yield f"the column {name!r} has leading zeros and is read as numbers" + as_text
+        advice = advise("data.text", (*options.text, name), "; {} makes them categories")
+        yield f"the column {name!r} has leading zeros and is read as numbers" + advice
 
 
-def _describe_categories(name: str, texts: Sequence[str], count: Seen, how: Reading) -> Iterator[str]:
+def _describe_categories(name: str, texts: Sequence[str], cell_counts: Seen, options: Reading) -> Iterator[str]:
     example = next((text for text in texts if kind_of(text) not in NUMBERS), "")
-    if count.numbers and example and not how.is_exact(name):
+    if cell_counts.numbers and example and not options.is_exact(name):
         yield f"the column {name!r} has numbers and texts such as {shown(example)}: all are categories"
     if word := next((word for word in ("NA", "None") if word in texts), ""):
-        as_gap = advise("data.gaps", (*how.gaps, word), "; {} makes it a missing value")
-        yield f"{word} is a category of {name!r}" + as_gap
+        advice = advise("data.gaps", (*options.gaps, word), "; {} makes it a missing value")
+        yield f"{word} is a category of {name!r}" + advice
     if len(texts) > 1 and all(map(is_date, texts)):
         yield (
             f"each date in {name!r} is a category, so the error on other dates can be far above the measured one"
-            + advise("data.drop", (*how.drop, name), "; {} leaves them out")
+            + advise("data.drop", (*options.drop, name), "; {} leaves them out")
         )
-    elif len(texts) > max(CODES, 0.9 * (count.texts + count.numbers)):
-        yield f"nearly every row has its own {name!r}" + advise("data.drop", (*how.drop, name), "; {} leaves that out")
+    elif len(texts) > max(CODES, 0.9 * (cell_counts.texts + cell_counts.numbers)):
+        yield f"nearly every row has its own {name!r}" + advise(
+            "data.drop", (*options.drop, name), "; {} leaves that out"
+        )

@@ -1,4 +1,4 @@
-"""Parquet files, of which a process reads only the columns and the row groups that it needs."""
+"""Reading Parquet files, of which a process loads only the columns and the row groups that it needs."""
 
 from __future__ import annotations
 
@@ -18,24 +18,24 @@ from dmtl.data.tables.table import Reading, Table, concatenate_tables, name_key,
 __all__ = ["list_parquet_columns", "read_parquet"]
 
 _BATCH_ROWS = 2**16
-"""rows that are read at a time"""
+"""The number of rows that are read at a time."""
 _BUFFER_BYTES = 2**20
-"""bytes of a column that are read at a time; without a buffer, Arrow loads a whole row group"""
+"""The number of bytes of a column that are read at a time. Without a buffer, Arrow loads a whole row group."""
 _SHIFT_ROWS = 2**19
-"""rows by which the end of a share may move to that of a row group; Arrow's groups have twice as many"""
+"""The most rows by which a process's range may shift to end with a row group. Arrow's groups have twice as many."""
 _DASK_INDEX = "__null_dask_index__"
-"""the name under which Dask stores the numbers of the rows"""
+"""The column name under which Dask stores the row numbers."""
 
 
-def read_parquet(path: Path, how: Reading) -> list[Table]:
-    """Read a Parquet file; one without rows has no table."""
-    return [*filter(None, [_read_file(path, how)])]
+def read_parquet(path: Path, options: Reading) -> list[Table]:
+    """Return a list with the table of a Parquet file, or an empty list if the file has no rows."""
+    return [*filter(None, [_read_file(path, options)])]
 
 
-def list_parquet_columns(path: Path, how: Reading) -> list[str]:
+def list_parquet_columns(path: Path, options: Reading) -> list[str]:
     """Return the names of the columns without reading a row."""
     try:
-        return how.spell_names(optional_module("file", "pyarrow", "pyarrow.parquet").read_schema(path).names)
+        return options.spell_names(optional_module("file", "pyarrow", "pyarrow.parquet").read_schema(path).names)
     except Exception as error:
         raise unreadable(repr(str(path)), error, "Write it again.") from error
 
@@ -47,98 +47,108 @@ def _find_boundary(fraction: float, starts: NDArray[np.int64]) -> int:
     return nearest if abs(nearest - row) <= _SHIFT_ROWS else row
 
 
-def _read_file(path: Path, how: Reading) -> Table | None:
-    """Return the rows of the wanted tasks, read in batches; None if the file, or the share, has no rows at all."""
+def _read_file(path: Path, options: Reading) -> Table | None:
+    """Return the rows of the wanted tasks, read in batches, or None if the file or this process's share has no rows."""
     optional_module("file", "pandas", "pandas")
     parquet = optional_module("file", "pyarrow", "pyarrow.parquet")
     batches = []
     try:
         with parquet.ParquetFile(path, pre_buffer=False, buffer_size=_BUFFER_BYTES) as file:
-            _, wanted, dropped = select_contents(path, _describe_contents(path, file), how)
+            _, wanted_columns, dropped_columns = select_contents(path, _describe_contents(path, file), options)
             sizes = [file.metadata.row_group(number).num_rows for number in range(file.num_row_groups)]
             starts = np.cumsum([0, *sizes])
-            first, end = (_find_boundary(fraction, starts) for fraction in how.share or (0, 1))
-            if first == end:
+            start, end = (_find_boundary(fraction, starts) for fraction in options.share or (0, 1))
+            if start == end:
                 return None
             names = file.schema_arrow.names
-            task = _find_task_column(wanted, how) if how.keep else []
+            task_columns = _find_task_column(wanted_columns, options) if options.keep else []
             # The first batch gives the order of the categories, so it must be complete.
-            is_first_share = not first and end < starts[-1]
-            reach = max(end, _BATCH_ROWS) if is_first_share and _has_categories(file, wanted, how) else end
-            groups = np.flatnonzero((starts[1:] > first) & (starts[:-1] < reach))
-            if task and how.only != (how.task,) and how.keep and len(sizes) > 1:
-                groups = _choose_row_groups(path, file, wanted, sizes, how)
-            for batch, lines in _read_batches(file, groups, starts, wanted, range(first, end)):
-                frame = to_pandas(batch) if how.rules.reads_frame_metadata else batch.to_pandas()
-                table = frame_table(str(path), frame, how)
-                batches.append(table._replace(lines=lines).only((lines >= first) & (lines < end)).kept(how))
+            is_first_share = not start and end < starts[-1]
+            read_end = (
+                max(end, _BATCH_ROWS) if is_first_share and _has_categories(file, wanted_columns, options) else end
+            )
+            groups = np.flatnonzero((starts[1:] > start) & (starts[:-1] < read_end))
+            if task_columns and options.only != (options.task,) and options.keep and len(sizes) > 1:
+                groups = _choose_row_groups(path, file, wanted_columns, sizes, options)
+            for batch, row_numbers in _read_batches(file, groups, starts, wanted_columns, range(start, end)):
+                frame = to_pandas(batch) if options.rules.reads_frame_metadata else batch.to_pandas()
+                table = frame_table(str(path), frame, options)
+                batches.append(
+                    table._replace(lines=row_numbers).only((row_numbers >= start) & (row_numbers < end)).kept(options)
+                )
     except Exception as error:
         raise unreadable(repr(str(path)), error, "Write it again.") from error
-    table = concatenate_tables(batches)._replace(dropped=dropped)
-    if not how.rules.reads_frame_metadata:
+    table = concatenate_tables(batches)._replace(dropped=dropped_columns)
+    if not options.rules.reads_frame_metadata:
         return table
-    return table._replace(notes=(*table.notes, *_describe_columns(table, frame, names, how)))
+    return table._replace(notes=(*table.notes, *_describe_columns(table, frame, names, options)))
 
 
 def _read_batches(
     file: Any, groups: NDArray[Any], starts: NDArray[np.int64], columns: list[str], rows: range
 ) -> Iterator[tuple[Any, NDArray[np.int64]]]:
-    """Yield those batches of the row groups that have some of the ``rows``, each with the numbers of its rows."""
+    """Yield each batch of the row groups that overlaps ``rows``, together with its row numbers in the file."""
     if not len(groups):
         yield file.read_row_groups([], columns), np.arange(0)
         return
     ends = np.diff(starts)[groups].cumsum()
-    skipped = starts[groups + 1] - ends
+    skipped_rows = starts[groups + 1] - ends
     position = 0
     for batch in file.iter_batches(_BATCH_ROWS, row_groups=groups.tolist(), columns=columns):
-        lines = np.arange(position, position + batch.num_rows)
-        lines += skipped[np.searchsorted(ends, lines, side="right")]
+        row_numbers = np.arange(position, position + batch.num_rows)
+        row_numbers += skipped_rows[np.searchsorted(ends, row_numbers, side="right")]
         position += batch.num_rows
-        if (lines >= rows.start).any():
-            yield batch, lines
-        if (lines >= rows.stop - 1).any():
+        if (row_numbers >= rows.start).any():
+            yield batch, row_numbers
+        if (row_numbers >= rows.stop - 1).any():
             return
 
 
-def _has_categories(file: Any, wanted: Sequence[str], how: Reading) -> bool:
-    """Return whether a wanted column other than that of the tasks is stored as categories."""
-    return bool({*list_categorical(file.schema_arrow)}.intersection(wanted).difference(_find_task_column(wanted, how)))
+def _has_categories(file: Any, wanted_columns: Sequence[str], options: Reading) -> bool:
+    """Return whether a wanted column other than the task column is stored as categorical."""
+    return bool(
+        {*list_categorical(file.schema_arrow)}.intersection(wanted_columns).difference(
+            _find_task_column(wanted_columns, options)
+        )
+    )
 
 
-def _find_task_column(names: Sequence[str], how: Reading) -> list[str]:
-    """Return the stored names of the task column: none, or one unless the file is wrong."""
-    return [name for name, spelling in zip(names, how.spell_names(names), strict=True) if spelling == how.task]
+def _find_task_column(names: Sequence[str], options: Reading) -> list[str]:
+    """Return the stored names that match the task column. A valid file has at most one."""
+    return [name for name, spelling in zip(names, options.spell_names(names), strict=True) if spelling == options.task]
 
 
 def _choose_row_groups(
-    path: Path, file: Any, wanted: Sequence[str], sizes: Sequence[int], how: Reading
+    path: Path, file: Any, wanted_columns: Sequence[str], sizes: Sequence[int], options: Reading
 ) -> NDArray[Any]:
-    """Return the row groups with rows of the wanted tasks, and those that decide how a column is read."""
-    own = _read_file(path, how._replace(only=(how.task,)))
-    assert own is not None
+    """Return the row groups that hold the wanted tasks, and the row groups that decide how a column is read."""
+    task_table = _read_file(path, options._replace(only=(options.task,)))
+    assert task_table is not None
     group_of_row = np.arange(len(sizes)).repeat(sizes)
-    groups = [group_of_row[own.lines]]
-    if _has_categories(file, wanted, how):
+    groups = [group_of_row[task_table.lines]]
+    if _has_categories(file, wanted_columns, options):
         groups.append(group_of_row[:_BATCH_ROWS])  # The first batch gives the order of the categories.
-    truths = [field.name for field in file.schema_arrow if str(field.type) == "bool" and field.name in wanted]
-    if truths and any(column.null_count for column in file.read(truths).columns):
-        groups.append(group_of_row)  # A gap anywhere makes the whole column text.
+    boolean_columns = [
+        field.name for field in file.schema_arrow if str(field.type) == "bool" and field.name in wanted_columns
+    ]
+    if boolean_columns and any(column.null_count for column in file.read(boolean_columns).columns):
+        groups.append(group_of_row)  # A missing value anywhere makes the whole column text.
     return np.flatnonzero(np.bincount(np.concatenate(groups)))
 
 
 def _describe_contents(path: Path, file: Any) -> Contents:
     metadata = file.metadata
-    declared = sum(metadata.row_group(number).total_byte_size for number in range(metadata.num_row_groups))
-    unpacked = max(declared, metadata.num_rows * metadata.num_columns)
-    return Contents(file.schema_arrow.names, metadata.num_rows, path.stat().st_size, unpacked)
+    declared_bytes = sum(metadata.row_group(number).total_byte_size for number in range(metadata.num_row_groups))
+    unpacked_bytes = max(declared_bytes, metadata.num_rows * metadata.num_columns)
+    return Contents(file.schema_arrow.names, metadata.num_rows, path.stat().st_size, unpacked_bytes)
 
 
-def _describe_columns(table: Table, frame: Any, stored_names: list[str], how: Reading) -> Iterator[str]:
+def _describe_columns(table: Table, frame: Any, stored_names: list[str], options: Reading) -> Iterator[str]:
     """Yield notes on a stored index that is left out, and on categories that are read as numbers."""
-    present = {*map(name_key, table.columns)}
+    column_keys = {*map(name_key, table.columns)}
     for name in frame.index.names:
-        if name in stored_names and name_key(name) not in (*present, name_key(_DASK_INDEX)):
+        if name in stored_names and name_key(name) not in (*column_keys, name_key(_DASK_INDEX)):
             yield f"the stored index {name!r} is left out; write the frame with reset_index() to make it a feature"
-    for name in () if how.onehot else table.categorical:
-        if np.isin(table.text(name).kinds(), NUMBERS).any() and name not in how.known:
+    for name in () if options.onehot else table.categorical:
+        if np.isin(table.text(name).kinds(), NUMBERS).any() and name not in options.known:
             yield f"the column {name!r} is stored as categories and read as numbers; categories=onehot keeps them"

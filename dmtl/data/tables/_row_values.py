@@ -1,4 +1,4 @@
-"""The columns that give each row a weight or an exposure."""
+"""Reading the columns that give each row a weight or an exposure."""
 
 from __future__ import annotations
 
@@ -12,28 +12,35 @@ from dmtl.data.tables.table import Reading, Table
 __all__ = ["read_exposure", "read_weights"]
 
 
-def read_weights(table: Table, name: str, how: Reading, needed: Mask | None = None) -> Vec:
-    """Return the weights (m,) in a column; raise ConfigError if a ``needed`` row, by default any, has no valid one."""
+def read_weights(table: Table, name: str, options: Reading, required_rows: Mask | None = None) -> Vec:
+    """Return the weights (m,) in a column.
+
+    Raise ConfigError if a row in the mask ``required_rows``, which by default covers all rows, has no valid weight.
+    """
     table.get(name, "row_weights")
-    weights = as_numbers(table, name, how)
-    _check(table, name, weights, weights >= 0, needed, "A weight is a finite number of at least 0")
+    weights = as_numbers(table, name, options)
+    _check(table, name, weights, weights >= 0, required_rows, "A weight is a finite number of at least 0")
     return weights
 
 
-def read_exposure(table: Table, name: str, how: Reading, needed: Mask | None = None) -> Vec:
-    """Return the exposure (m,) in a column; raise ConfigError if a ``needed`` row, by default any, has no valid one."""
+def read_exposure(table: Table, name: str, options: Reading, required_rows: Mask | None = None) -> Vec:
+    """Return the exposure (m,) in a column.
+
+    Raise ConfigError if a row in the mask ``required_rows``, which by default covers all rows, has no valid exposure.
+    """
     table.get(name, "exposure")
-    exposure = as_numbers(table, name, how)
-    _check(table, name, exposure, exposure > 0, needed, "An exposure is a finite number above 0")
+    exposure = as_numbers(table, name, options)
+    _check(table, name, exposure, exposure > 0, required_rows, "An exposure is a finite number above 0")
     return exposure
 
 
-def _check(table: Table, name: str, values: Vec, in_range: Mask, needed: Mask | None, rule: str) -> None:
-    invalid = ~(in_range & np.isfinite(values))
-    if needed is not None:
-        invalid &= needed
-    if invalid.any():
-        row = int(invalid.argmax())
+def _check(table: Table, name: str, values: Vec, is_in_range: Mask, required_rows: Mask | None, rule: str) -> None:
+    """Raise ConfigError, quoting ``rule``, at the first required row whose value is out of range or not finite."""
+    is_invalid = ~(is_in_range & np.isfinite(values))
+    if required_rows is not None:
+        is_invalid &= required_rows
+    if is_invalid.any():
+        row = int(is_invalid.argmax())
         fault = "has no value" if np.isnan(values[row]) else f"is {values[row]:g}"
         advice = f"{rule}: correct it or remove the row."
         raise TableError(f"{table.at(name, row)} {fault}. {advice}", f"{table.at(name, row)} is not allowed. {advice}")

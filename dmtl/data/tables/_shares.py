@@ -1,16 +1,16 @@
-"""One table that several processes read together: each parses a share, and sends every row to the process of its task.
+"""Reading one table in parallel. Each process parses a share and sends every row to the process of its task.
 
 Theory of operation
 -------------------
 1. Each process proves that it has the table, by a hash of samples of the file and of its own number. The proof of
-   another process is of no use to it. Unless all proofs are right, no name and no row leaves a process.
-2. Each parses its share: a range of bytes of a text file, row groups of Parquet, or whole files. All tell which tasks
-   they have found, how many rows they have, and which of their columns are text.
-3. Once the tasks have their processes, the rows travel. They are joined in the order of the shares, so each process
-   has the table that it would have got by reading the whole file and keeping its own rows.
+   another process cannot be reused. Unless all proofs are right, no name and no row leaves a process.
+2. Each process parses its share: a range of bytes of a text file, row groups of Parquet, or whole files. All processes
+   report which tasks they have found, how many rows they have, and which of their columns are text.
+3. Once the tasks are assigned to processes, the rows are sent. They are joined in the order of the shares, so each
+   process has the table that it would have got by reading the whole file and keeping its own rows.
 
-If a share cannot be read by itself, all processes give up after the second step and read the whole file. So a fault is
-reported in the words, and with the line, that one process reports.
+If a share cannot be read by itself, all processes give up after the second step and read the whole file. So an error
+has the same message and line number as in a run with one process.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ from dmtl.data.tables.table import Reading, Table, Text, concatenate_tables
 __all__ = ["Share", "read_share"]
 
 _SMALLEST_BYTES = 2**18
-"""A smaller table is read in a few milliseconds, and could be guessed from its hash."""
+"""The minimum size for reading in parallel. A smaller table takes milliseconds and could be guessed from its hash."""
 _MOST_REPORT_BYTES = 2**27
-"""The limit for the reports of all processes, each of which may name every task."""
+"""The limit on the total size of the reports of all processes, each of which may name every task."""
 
 
 class _Report(msgspec.Struct, frozen=True):
-    """What a process has found in its share; the last two fields concern text files."""
+    """The tasks that a process has found in its share. The last two fields apply only to text files."""
 
     tasks: list[str]
     parsed_rows: int
@@ -49,10 +49,12 @@ class _Report(msgspec.Struct, frozen=True):
 
 
 class _Array(msgspec.Struct, frozen=True, array_like=True):
+    """A column in the form in which it is sent to another process."""
+
     dtype: str
     content: memoryview
     texts: list[str] | None
-    """The texts for which the numbers stand."""
+    """The texts that the numbers index, or None for a numeric column."""
 
 
 class _Piece(msgspec.Struct, frozen=True, array_like=True):
@@ -83,51 +85,56 @@ class Share:
         self.tasks = tasks
         self._is_delivered = False
 
-    def deliver(self, process_of: Mapping[str, int]) -> list[Table]:
-        """Return the rows of this process's tasks and those without a task, or nothing at a second call; collective."""
+    def deliver(self, process_by_task: Mapping[str, int]) -> list[Table]:
+        """Exchange the rows, and return those of this process's tasks together with the rows that have no task.
+
+        A second call returns an empty list. All processes must call this method.
+        """
         if self._is_delivered:
             return []
         self._is_delivered = True
-        pieces = defaultdict[int, list[Table]](list)
-        for sender, message in enumerate(self._collective.deliver("rows of the table", self._pack(process_of))):
+        fragments = defaultdict[int, list[Table]](list)
+        for sender, message in enumerate(self._collective.deliver("rows of the table", self._pack(process_by_task))):
             try:
-                for piece in msgspec.msgpack.decode(message, type=list[_Piece]):
-                    pieces[piece.number].append(_decode_table(piece))
+                for fragment in msgspec.msgpack.decode(message, type=list[_Piece]):
+                    fragments[fragment.number].append(_decode_table(fragment))
             except (msgspec.DecodeError, ValueError, TypeError) as error:
                 raise ConfigError(
                     f"process {sender} has sent rows that cannot be read: {error}. Start all with the same command."
                 ) from None
-        return [_join(pieces[number]) for number in sorted(pieces)]
+        return [_join(fragments[number]) for number in sorted(fragments)]
 
-    def _pack(self, process_of: Mapping[str, int]) -> list[bytes]:
-        """Return the message for each process, and forget the tables. A piece without rows still tells the types."""
-        parts = [self._divide(table, process_of) for table in self._tables]
+    def _pack(self, process_by_task: Mapping[str, int]) -> list[bytes]:
+        """Return the message for each process, and release the tables. An empty fragment still carries the types."""
+        parts = [self._divide(table, process_by_task) for table in self._tables]
         self._tables.clear()
         return [msgspec.msgpack.encode([*filter(None, map(next, parts))]) for _ in range(self._collective.size)]
 
-    def _divide(self, table: Table, process_of: Mapping[str, int]) -> Iterator[_Piece | None]:
+    def _divide(self, table: Table, process_by_task: Mapping[str, int]) -> Iterator[_Piece | None]:
+        """Yield the encoded rows of a table for each process in turn, or None if a whole text file has none for it."""
         tasks = table.text(self._task_column)
-        receivers = np.array([process_of.get(name, -1) for name in tasks.values], np.int32)[tasks.codes]
-        unnamed = ~tasks.where(bool)
+        receivers = np.array([process_by_task.get(name, -1) for name in tasks.values], np.int32)[tasks.codes]
+        has_no_task = ~tasks.where(bool)
         for process in range(self._collective.size):
-            rows = (receivers == process) | unnamed
+            rows = (receivers == process) | has_no_task
             is_whole_file = table.separator and not table.parsed_rows
             yield None if is_whole_file and not rows.any() else _encode_table(table.only(rows))
 
 
-def read_share(collective: Collective, path: Path | None, how: Reading) -> Share | None:
-    """Read this process's share of a table of several tasks; collective. None: each process must read for itself.
+def read_share(collective: Collective, path: Path | None, options: Reading) -> Share | None:
+    """Return this process's share of a table of several tasks, or None if each process must read the table alone.
 
-    A process whose file is its own takes part without a ``path``, because the others may have been given one.
+    All processes must call this function. A process with a file of its own passes None as ``path``, because the other
+    processes may have been given a common path.
     """
-    if not (collective.delivers and collective.size > 1 and _have_same_table(collective, path, how) and path):
+    if not (collective.delivers and collective.size > 1 and _have_same_table(collective, path, options) and path):
         return None
-    how = how._replace(share=(collective.rank / collective.size, (collective.rank + 1) / collective.size))
+    options = options._replace(share=(collective.rank / collective.size, (collective.rank + 1) / collective.size))
     tables: list[Table] = []
     report = None
     with suppress(ConfigError):
-        tables = read(path, how)
-        report = _make_report(tables, how.task, collective.size)
+        tables = read(path, options)
+        report = _make_report(tables, options.task, collective.size)
     reports = [*filter(None, collective.ask_anew("tasks of each share", report, _Report | None))]
     tasks = {name for report in reports for name in report.tasks} - {""}
     if len(reports) < collective.size or len(tasks) < 2:
@@ -135,36 +142,37 @@ def read_share(collective: Collective, path: Path | None, how: Reading) -> Share
     text_columns = {name for report in reports for name in report.text_columns}
     if text_columns.difference(reports[collective.rank].text_columns):
         tables.clear()
-        tables = read(path, how._replace(names=(*how.names, *sorted(text_columns))))
+        tables = read(path, options._replace(names=(*options.names, *sorted(text_columns))))
     earlier_rows = sum(report.parsed_rows for report in reports[: collective.rank])
     tables = [table._replace(lines=np.asarray(table.lines) + earlier_rows) for table in tables]
-    return Share(collective, tables, how.task, tasks)
+    return Share(collective, tables, options.task, tasks)
 
 
-def _have_same_table(collective: Collective, path: Path | None, how: Reading) -> bool:
-    """Return whether all processes prove that they have the same table, and it can be divided."""
+def _have_same_table(collective: Collective, path: Path | None, options: Reading) -> bool:
+    """Return whether all processes prove that they have the same table, and the table can be divided."""
     sample = ""
     with suppress(ConfigError, OSError):
-        if path and count_divisible_bytes(path, how) >= _SMALLEST_BYTES:
+        if path and count_divisible_bytes(path, options) >= _SMALLEST_BYTES:
             sample = hash_sample(path, as_proof=True)
 
-    def prove(process: int) -> bytes:
+    def make_proof(process: int) -> bytes:
         return hashlib.sha256(f"{process} {sample}".encode()).digest()[:16] if sample else b""
 
-    proofs = collective.ask_anew("proof of the table", prove(collective.rank), bytes)
-    return bool(sample) and proofs == [*map(prove, range(collective.size))]
+    proofs = collective.ask_anew("proof of the table", make_proof(collective.rank), bytes)
+    return bool(sample) and proofs == [*map(make_proof, range(collective.size))]
 
 
-def _make_report(tables: Sequence[Table], task_column: str, processes: int) -> _Report | None:
+def _make_report(tables: Sequence[Table], task_column: str, process_count: int) -> _Report | None:
+    """Return the report on this process's share, or None if its tables cannot be sent or the report is too large."""
     if not all(task_column in table.columns and table.unit == "column" for table in tables):
         return None
-    if any(table.holds_codes or table.codebooks for table in tables):  # Codebooks do not travel with the rows.
+    if any(table.holds_codes or table.codebooks for table in tables):  # Codebooks are not sent with the rows.
         return None
     tasks = {name for table in tables for name in table.text(task_column).values}
     columns = tables[0].columns if tables and tables[0].parsed_rows else {}
     text_columns = [name for name, column in columns.items() if isinstance(column, Text)]
     report = _Report(sorted(tasks), sum(table.parsed_rows for table in tables), text_columns)
-    return report if processes * len(msgspec.msgpack.encode(report)) <= _MOST_REPORT_BYTES else None
+    return report if process_count * len(msgspec.msgpack.encode(report)) <= _MOST_REPORT_BYTES else None
 
 
 def _encode_table(table: Table) -> _Piece:
@@ -181,24 +189,24 @@ def _encode_column(column: Any) -> _Array:
     return _Array(numbers.dtype.str, numbers.view(np.uint8).data, texts)
 
 
-def _decode_table(piece: _Piece) -> Table:
-    lines = np.frombuffer(piece.lines.content, np.int64)
-    columns = {name: _decode_column(array, len(lines)) for name, array in piece.columns.items()}
-    return Table(unit="column", **msgspec.structs.asdict(piece))._replace(columns=columns, lines=lines)
+def _decode_table(fragment: _Piece) -> Table:
+    lines = np.frombuffer(fragment.lines.content, np.int64)
+    columns = {name: _decode_column(array, len(lines)) for name, array in fragment.columns.items()}
+    return Table(unit="column", **msgspec.structs.asdict(fragment))._replace(columns=columns, lines=lines)
 
 
-def _decode_column(array: _Array, rows: int) -> NDArray[Any] | Text:
+def _decode_column(array: _Array, row_count: int) -> NDArray[Any] | Text:
     numbers = np.frombuffer(array.content, array.dtype)
-    if numbers.dtype.kind not in "biufM" or numbers.shape != (rows,):
+    if numbers.dtype.kind not in "biufM" or numbers.shape != (row_count,):
         raise ValueError("a column has the wrong type or length")
     if array.texts is None:
         return numbers
-    if rows and not 0 <= int(numbers.min()) <= int(numbers.max()) < len(array.texts):
+    if row_count and not 0 <= int(numbers.min()) <= int(numbers.max()) < len(array.texts):
         raise ValueError("a cell has no text")
     return Text(array.texts, numbers)
 
 
-def _join(pieces: list[Table]) -> Table:
-    notes = dict.fromkeys(note for piece in pieces for note in piece.notes)
-    categorical = dict.fromkeys(name for piece in pieces for name in piece.categorical)
-    return concatenate_tables(pieces)._replace(notes=tuple(notes), categorical=tuple(categorical))
+def _join(fragments: list[Table]) -> Table:
+    notes = dict.fromkeys(note for fragment in fragments for note in fragment.notes)
+    categorical_columns = dict.fromkeys(name for fragment in fragments for name in fragment.categorical)
+    return concatenate_tables(fragments)._replace(notes=tuple(notes), categorical=tuple(categorical_columns))

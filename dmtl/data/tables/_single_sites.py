@@ -1,8 +1,8 @@
-"""What one site alone must not decide for all: the kind of the target.
+"""Preventing a single site from deciding the kind of the target for all sites.
 
 The target is read from the union of all cells, so one cell could turn a logistic model into a linear one. Here a value
-counts by the sites that have it. Each answer is about whole sites, so it does not matter how these are divided among
-tables and processes.
+is weighted by the number of sites that have it. Each answer is about whole sites, so it does not matter how the sites
+are divided among tables and processes.
 """
 
 from __future__ import annotations
@@ -26,84 +26,92 @@ from dmtl.data.tables.table import Reading, Table, shown
 __all__ = ["FEWEST_SITES", "count_sites_later", "find_ranges", "keep_two_classes"]
 
 FEWEST_SITES = 5
-"""Among fewer sites, one is more than the fifth that may be wrong."""
+"""The fewest sites that can overrule one. Among fewer, one site exceeds the fifth of all sites that may be wrong."""
 
 
-def count_sites_later(sources: Sources, tables: Sequence[Table], how: Reading) -> Callable[[], int]:
-    """Return a function that counts the sites. All ranks call both."""
-    ask = sources.ask_later("sites", tables, lambda table: table.sites(how).values, list[str])
-    return lambda: len({site for names in ask() for site in names})
+def count_sites_later(sources: Sources, tables: Sequence[Table], options: Reading) -> Callable[[], int]:
+    """Return a function that counts the sites. All ranks must call both this function and the returned one."""
+    gather_sites = sources.ask_later("sites", tables, lambda table: table.sites(options).values, list[str])
+    return lambda: len({site for names in gather_sites() for site in names})
 
 
-def keep_two_classes(sources: Sources, agreement: Agreed, how: Reading, count_sites: Callable[[], int]) -> Agreed:
-    """Leave out the targets of a single site that are neither of the two values of all others. All ranks call it.
+def keep_two_classes(sources: Sources, agreement: Agreed, options: Reading, count_sites: Callable[[], int]) -> Agreed:
+    """Blank the outlying targets of a single site if all other sites have only the same two target values.
 
-    Several such sites keep their targets, and the agreement says how many they are.
+    If several sites have further values, they keep their targets, and the returned agreement records the number of
+    these sites. All ranks must call this function.
     """
-    name, *others = how.targets
-    cells = agreement.counts[name]
-    is_text = bool(cells.texts)
-    is_computed = how.trials or (how.formula and how.formula.response.name != name)
+    name, *other_targets = options.targets
+    cell_counts = agreement.counts[name]
+    is_text = bool(cell_counts.texts)
+    is_computed = options.trials or (options.formula and options.formula.response.name != name)
     # The reader of targets refuses texts among numbers, and names the cell.
-    if others or is_computed or not how.fill or (is_text and cells.numbers):
+    if other_targets or is_computed or not options.fill or (is_text and cell_counts.numbers):
         return agreement
 
-    def read(table: Table) -> tuple[NDArray[Any], Mapping[float, str]]:
-        """Return the targets as numbers, NaN for none, and the text that each number stands for."""
+    def read_targets(table: Table) -> tuple[NDArray[Any], Mapping[float, str]]:
+        """Return the targets as numbers, with NaN for missing ones, and the text that each number stands for."""
         if not is_text:
-            numbers = as_numbers(table, name, how)
+            numbers = as_numbers(table, name, options)
             return np.where(np.isinf(numbers), np.nan, numbers), {}
-        column = as_names(table, name, how).mapped(folded)  # Other spellings of a class are refused later.
+        column = as_names(table, name, options).mapped(folded)  # Other spellings of a class are refused later.
         return np.where(column.where(bool), column.codes, np.nan), dict(enumerate(column.values))
 
-    def vote(table: Table) -> dict[str, int]:
+    def count_votes(table: Table) -> dict[str, int]:
         """Return, for each value, the number of sites that have it and at most one other."""
-        targets, texts = read(table)
-        sites = table.sites(how)
-        lowest, highest = find_ranges(sites.codes, targets, len(sites.values))
+        targets, texts = read_targets(table)
+        sites = table.sites(options)
+        minima, maxima = find_ranges(sites.codes, targets, len(sites.values))
         votes = Counter[str]()
-        is_between = (lowest[sites.codes] < targets) & (targets < highest[sites.codes])
+        is_between = (minima[sites.codes] < targets) & (targets < maxima[sites.codes])
         is_binary = np.bincount(sites.codes, is_between) == 0
-        for ends, may_vote in ((lowest, is_binary), (highest, is_binary & (lowest < highest))):
-            may_vote = may_vote & (np.bincount(sites.codes, targets == ends[sites.codes]) >= sources.gate.min_count)
-            votes.update(texts.get(value, str(value + 0.0)) for value in ends[may_vote].tolist())
+        for extremes, can_vote in ((minima, is_binary), (maxima, is_binary & (minima < maxima))):
+            can_vote = can_vote & (np.bincount(sites.codes, targets == extremes[sites.codes]) >= sources.gate.min_count)
+            votes.update(texts.get(value, str(value + 0.0)) for value in extremes[can_vote].tolist())
         return votes
 
-    votes = sum(map(Counter, sources.ask("sites with two targets", agreement.tables, vote, dict[str, int])), Counter())
-    pair = sorted((value for value in votes if votes[value] > 1), key=lambda value: (-votes[value], value))[:2]
-    if len(pair) != 2:
+    votes = sum(
+        map(Counter, sources.ask("sites with two targets", agreement.tables, count_votes, dict[str, int])), Counter()
+    )
+    common_values = sorted((value for value in votes if votes[value] > 1), key=lambda value: (-votes[value], value))[:2]
+    if len(common_values) != 2:
         return agreement
 
-    def find_strays(table: Table) -> Mask:
-        targets, texts = read(table)
-        usual = [code for code, text in texts.items() if text in pair] if is_text else np.array(pair, np.float64)
-        strays: Mask = ~(np.isin(targets, usual) | np.isnan(targets))
-        return strays
+    def find_outlying_rows(table: Table) -> Mask:
+        targets, texts = read_targets(table)
+        common_numbers = (
+            [code for code, text in texts.items() if text in common_values]
+            if is_text
+            else np.array(common_values, np.float64)
+        )
+        is_outlying: Mask = ~(np.isin(targets, common_numbers) | np.isnan(targets))
+        return is_outlying
 
-    def name_sites(table: Table) -> list[str]:
-        return table.sites(how)[find_strays(table)].values
+    def list_outlying_sites(table: Table) -> list[str]:
+        return table.sites(options)[find_outlying_rows(table)].values
 
-    answers = sources.ask("sites with other targets", agreement.tables, name_sites, list[str])
-    odd_sites = {site for names in answers for site in names}
+    answers = sources.ask("sites with other targets", agreement.tables, list_outlying_sites, list[str])
+    outlying_sites = {site for names in answers for site in names}
     site_count = count_sites()
-    if len(odd_sites) != 1 or site_count < FEWEST_SITES:
+    if len(outlying_sites) != 1 or site_count < FEWEST_SITES:
         notes = []
-        if 0 < FEWEST_SITES * len(odd_sites) <= site_count:
+        if 0 < FEWEST_SITES * len(outlying_sites) <= site_count:
             notes.append(
-                f"only {list_names(sorted(odd_sites), 5)} have other values of {name!r} than the two of all other "
+                f"only {list_names(sorted(outlying_sites), 5)} have other values of {name!r} than the two of all other "
                 "tasks, and so decide the loss; correct these cells" + advise("loss", None, ", or confirm it with {}")
             )
-        return agreement._replace(odd_tasks=len(odd_sites), notes=[*agreement.notes, *notes])
-    tables = [_without_cells(table, name, find_strays(table)) for table in agreement.tables]
+        return agreement._replace(odd_tasks=len(outlying_sites), notes=[*agreement.notes, *notes])
+    tables = [_without_cells(table, name, find_outlying_rows(table)) for table in agreement.tables]
     note = (
-        f"{shown(odd_sites.pop())} alone has other values of {name!r} than the two of all other tasks, so these rows "
+        f"{shown(outlying_sites.pop())} alone has other values of {name!r} than the two of all other tasks, so these "
+        "rows "
         "count as without a target" + advise("loss", "softmax" if is_text else "least-squares", "; {} keeps them")
     )
     return agreement._replace(tables=tables, notes=[*agreement.notes, note])
 
 
 def find_ranges(groups: NDArray[np.int64], values: NDArray[Any], count: int) -> NDArray[np.float64]:
-    """Return (2, count) the least and the greatest of the values in each group; NaN does not count."""
+    """Return the minimum and the maximum (2, count) of the values in each group, ignoring NaN."""
     ranges = np.full((2, count), np.nan)
     np.fmin.at(ranges[0], groups, values.astype(np.float64, copy=False))
     np.fmax.at(ranges[1], groups, values.astype(np.float64, copy=False))

@@ -1,4 +1,4 @@
-"""The tables of this process, and the way to ask a question of the tables of all ranks."""
+"""Access to the tables of this process, and the gathering of facts about the tables of all ranks."""
 
 from __future__ import annotations
 
@@ -17,74 +17,82 @@ T = TypeVar("T")
 
 
 class Sources:
-    """The tables of a process that has all of them."""
+    """The table reader of a single process that holds all tables, so that gathering needs no communication."""
 
     def __init__(
         self, read: Callable[[Reading], list[Table]], labels: Sequence[str] = (), gate: Gate | None = None
     ) -> None:
-        """``labels`` are the tasks of the ranks, and the ``gate`` says what a table may tell; by default all."""
+        """Store the reader, the task of each rank (``labels``) and the disclosure rules, which by default allow all."""
         self.read = read
         self.gate = gate or Gate()
         self._labels = labels
 
-    def ask(self, topic: str, tables: Sequence[Table], fact: Callable[[Table], T], kind: Any) -> list[T]:
-        """Return the answer of each table of the run, in order."""
-        return [fact(table) for table in tables]
+    def ask(self, topic: str, tables: Sequence[Table], get_fact: Callable[[Table], T], answer_type: Any) -> list[T]:
+        """Return ``get_fact(table)``, which is of type ``answer_type``, for each table of the run, in order."""
+        return [get_fact(table) for table in tables]
 
     def ask_later(
-        self, topic: str, tables: Sequence[Table], fact: Callable[[Table], T], kind: Any
+        self, topic: str, tables: Sequence[Table], get_fact: Callable[[Table], T], answer_type: Any
     ) -> Callable[[], list[T]]:
-        """Return a function that does ``ask``. Between processes, the answers travel with the next question."""
-        self._send_ahead(topic, tables, fact)
-        return lambda: self.ask(topic, tables, fact, kind)
+        """Return a function that performs ``ask``. Between processes, the answers are sent with the next request."""
+        self._send_ahead(topic, tables, get_fact)
+        return lambda: self.ask(topic, tables, get_fact, answer_type)
 
-    def _send_ahead(self, topic: str, tables: Sequence[Table], fact: Callable[[Table], object]) -> None:
-        pass
+    def _send_ahead(self, topic: str, tables: Sequence[Table], get_fact: Callable[[Table], object]) -> None:
+        """Queue the answers to be sent with the next request. A single process has nothing to send."""
 
-    def check_tasks_remain(self, tables: Sequence[Table], how: Reading) -> None:
-        """Raise ConfigError if the rows that were left out leave the run, or one of its ranks, without any."""
-        if not any(len(table.columns[how.targets[0]]) for table in tables):
+    def check_tasks_remain(self, tables: Sequence[Table], options: Reading) -> None:
+        """Raise ConfigError if dropping rows has left the run, or one of its ranks, without any row."""
+        if not any(len(table.columns[options.targets[0]]) for table in tables):
             raise TableError(
-                f"{tables[0].place} has no rows with a target{' and a weight' if how.row_weights else ''}."
+                f"{tables[0].place} has no rows with a target{' and a weight' if options.row_weights else ''}."
             )
 
     def who(self, table: Table) -> str:
-        """Return a table for a message that all ranks print."""
+        """Return the location of a table, including its rank if it has one, for a message that all ranks print."""
         return table.place if table.rank < 0 else f"rank {table.rank} ({self._labels[table.rank]!r}) in {table.place}"
 
 
 class RankSources(Sources):
-    """The tables of some ranks; the others answer through their processes."""
+    """The table reader of the local ranks, which gathers facts about other tables from the other processes."""
 
     def __init__(
-        self, read: Callable[[Reading], list[Table]], labels: Sequence[str], own: OwnRanks, gate: Gate | None = None
+        self,
+        read: Callable[[Reading], list[Table]],
+        labels: Sequence[str],
+        own_ranks: OwnRanks,
+        gate: Gate | None = None,
     ) -> None:
         super().__init__(read, labels, gate)
-        self._own = own
+        self._own = own_ranks
 
-    def ask(self, topic: str, tables: Sequence[Table], fact: Callable[[Table], T], kind: Any) -> list[T]:
-        by_rank = self._own.ask(topic, self._answer_by_rank(tables, fact), list[tuple[int, kind]])
-        numbered = [pair for pairs in by_rank for pair in pairs]
-        return [answer for _, answer in sorted(numbered, key=lambda pair: pair[0])]
+    def ask(self, topic: str, tables: Sequence[Table], get_fact: Callable[[Table], T], answer_type: Any) -> list[T]:
+        answers_by_rank = self._own.ask(topic, self._answer_by_rank(tables, get_fact), list[tuple[int, answer_type]])
+        numbered_answers = [pair for pairs in answers_by_rank for pair in pairs]
+        return [answer for _, answer in sorted(numbered_answers, key=lambda pair: pair[0])]
 
-    def _send_ahead(self, topic: str, tables: Sequence[Table], fact: Callable[[Table], object]) -> None:
-        self._own.send_ahead(topic, self._answer_by_rank(tables, fact))
+    def _send_ahead(self, topic: str, tables: Sequence[Table], get_fact: Callable[[Table], object]) -> None:
+        self._own.send_ahead(topic, self._answer_by_rank(tables, get_fact))
 
-    def check_tasks_remain(self, tables: Sequence[Table], how: Reading) -> None:
-        """Note the tasks without rows, and ask for a plan without them: each has been given a rank by now."""
-        own = self._own
-        tasks = {name for table in tables for name in table.sites(how).values}
-        answers = own.ask("task without rows", lambda rank: self._labels[rank] not in tasks, bool)
-        if empty := [label for label, is_empty in zip(self._labels, answers, strict=True) if is_empty]:
-            message = f"all rows of the task {empty[0]!r} are left out, as for lack of a target. Leave it out"
+    def check_tasks_remain(self, tables: Sequence[Table], options: Reading) -> None:
+        """Record the tasks without rows, and raise an error that requests a new plan without them.
+
+        A new plan is needed because each task has already been given a rank.
+        """
+        own_ranks = self._own
+        tasks = {name for table in tables for name in table.sites(options).values}
+        answers = own_ranks.ask("task without rows", lambda rank: self._labels[rank] not in tasks, bool)
+        if empty_tasks := [label for label, is_empty in zip(self._labels, answers, strict=True) if is_empty]:
+            message = f"all rows of the task {empty_tasks[0]!r} are left out, as for lack of a target. Leave it out"
             message += advise("tasks", None, " with {}") + "."
-            if own.size - len(empty) < own.collective.size or own.collective.empty_tasks:
+            if own_ranks.size - len(empty_tasks) < own_ranks.collective.size or own_ranks.collective.empty_tasks:
                 raise SharedError(message)
-            own.collective.empty_tasks = frozenset(empty)
-            raise MoreTasksError(message, own.size - len(empty))
+            own_ranks.collective.empty_tasks = frozenset(empty_tasks)
+            raise MoreTasksError(message, own_ranks.size - len(empty_tasks))
 
-    def _answer_by_rank(self, tables: Sequence[Table], fact: Callable[[Table], Any]) -> Callable[[int], list[Any]]:
-        tables_of: dict[int, list[Table]] = {rank: [] for rank in self._own.ranks}
+    def _answer_by_rank(self, tables: Sequence[Table], get_fact: Callable[[Table], Any]) -> Callable[[int], list[Any]]:
+        """Return a function that maps a local rank to the pairs (table number, answer) of its tables."""
+        tables_by_rank: dict[int, list[Table]] = {rank: [] for rank in self._own.ranks}
         for table in tables:
-            tables_of[table.rank].append(table)
-        return lambda rank: [(table.number, fact(table)) for table in tables_of[rank]]
+            tables_by_rank[table.rank].append(table)
+        return lambda rank: [(table.number, get_fact(table)) for table in tables_by_rank[rank]]

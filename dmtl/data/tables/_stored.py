@@ -1,4 +1,4 @@
-"""How further rows are read for a model: to predict, to adapt it to a new task, or to continue its run."""
+"""The options for reading new rows for a model, whether to predict, to adapt it to a task or to continue its run."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from dmtl.data.tables.table import Reading
 __all__ = ["follow_schema"]
 
 
-def follow_schema(given: Reading, schema: Schema) -> Reading:
-    """Return the settings with which a model has read its table, beside those ``given`` for the new file."""
-    labelled = [name for name, book in schema.codebooks.items() if book.labels]
-    return given._replace(
+def follow_schema(options: Reading, schema: Schema) -> Reading:
+    """Return the options for a new file, extended by the options with which the model's training table was read."""
+    labelled_columns = [name for name, book in schema.codebooks.items() if book.labels]
+    return options._replace(
         model=schema,
         by_codes=schema.by_codes,
-        text=tuple(dict.fromkeys((*schema.text, *given.text))),
-        gaps=tuple(dict.fromkeys((*schema.gaps, *given.gaps))),
-        names=(*given.names, *schema.categories, *labelled),
-        separator=given.separator or ("" if schema.separator in SEPARATORS else schema.separator),
+        text=tuple(dict.fromkeys((*schema.text, *options.text))),
+        gaps=tuple(dict.fromkeys((*schema.gaps, *options.gaps))),
+        names=(*options.names, *schema.categories, *labelled_columns),
+        separator=options.separator or ("" if schema.separator in SEPARATORS else schema.separator),
     )

@@ -1,4 +1,4 @@
-"""Files of Feather, Stata and SPSS.
+"""Reading Feather, Stata and SPSS files.
 
 Old files of Stata name no encoding, and those of SPSS may name a wrong one. Their texts are then read as Latin-1, which
 keeps every byte, and are decoded here.
@@ -32,11 +32,11 @@ __all__ = ["read_feather", "read_spss", "read_stata"]
 _STATA_MISSING = MissingCodes(2147483621.0, 2147483647.0)
 """The codes under which Stata stores the labels of . and .a to .z."""
 _CHUNK_BYTES = 2**26
-"""Stata stores whole rows, so that the unused columns of so many bytes are in memory at a time."""
+"""The number of bytes read at a time. Stata stores whole rows, so a chunk includes the unused columns."""
 
 
 class _Variable(NamedTuple):
-    """What a file declares about a column, as its library gives it."""
+    """The labels, missing-value codes and level of measurement of a column, as the reading library returns them."""
 
     labels: Mapping[Any, str]
     missing: tuple[MissingCodes, ...] = ()
@@ -48,69 +48,76 @@ class _Rows(NamedTuple):
     variables: list[_Variable]
 
 
-def read_feather(path: Path, how: Reading) -> list[Table]:
-    """Read a file in the format of Arrow."""
+def read_feather(path: Path, options: Reading) -> list[Table]:
+    """Read a Feather (Arrow IPC) file."""
     ipc = optional_module("file", "pyarrow", "pyarrow.ipc")
     datasets = optional_module("file", "pyarrow", "pyarrow.dataset")
     files = optional_module("file", "pyarrow", "pyarrow.fs").LocalFileSystem()
     try:
         names = ipc.open_file(str(path)).schema.names
         rows = datasets.IpcFileFormat().make_fragment(str(path.resolve()), files).count_rows()
-        selection = select_contents(path, Contents(names, rows, path.stat().st_size), how)
+        selection = select_contents(path, Contents(names, rows, path.stat().st_size), options)
         file = ipc.open_file(str(path), options=ipc.IpcReadOptions(included_fields=selection.indices))
-        return collect_batches(path, map(file.get_batch, range(file.num_record_batches)), selection, how)
+        return collect_batches(path, map(file.get_batch, range(file.num_record_batches)), selection, options)
     except Exception as error:
         raise unreadable(repr(str(path)), error, "Write it again as Feather of version 2.") from error
 
 
-def read_stata(path: Path, how: Reading) -> list[Table]:
-    """Read a file of Stata, in which . and .a to .z are gaps."""
+def read_stata(path: Path, options: Reading) -> list[Table]:
+    """Read a Stata file, in which ``.`` and ``.a`` to ``.z`` are missing values."""
     try:
-        with open_bytes(path) as file, _open_stata(file, how) as reader:
+        with open_bytes(path) as file, _open_stata(file, options) as reader:
             names = [*reader.variable_labels()]
             contents = Contents(names, reader._nobs, path.stat().st_size, reader._nobs * reader._dtype.itemsize)
-        encoding = (how.other_encoding or "latin-1") if how.by_codes else ""
-        return [_read_labelled(path, contents, partial(_read_stata_rows, path, how), encoding, how)]
+        encoding = (options.other_encoding or "latin-1") if options.by_codes else ""
+        return [_read_labelled(path, contents, partial(_read_stata_rows, path, options), encoding, options)]
     except Exception as error:
         raise unreadable(repr(str(path)), error, "Save it again in Stata.") from error
 
 
-def _open_stata(file: IO[bytes], how: Reading) -> Any:
-    """Return the reader of pandas, which has no public members for the encoding, the formats or the sets of labels."""
+def _open_stata(file: IO[bytes], options: Reading) -> Any:
+    """Return the Stata reader of pandas.
+
+    It has no public members for the encoding, the formats or the label sets, so private ones are used.
+    """
     reader = optional_module("file", "pandas", "pandas").read_stata(file, convert_categoricals=False, iterator=True)
-    if how.by_codes:
+    if options.by_codes:
         reader._set_encoding = partial(setattr, reader, "_encoding", "latin-1")
     return reader
 
 
-def _read_stata_rows(path: Path, how: Reading, names: list[str], convert_dates: bool) -> _Rows:
+def _read_stata_rows(path: Path, options: Reading, names: list[str], convert_dates: bool) -> _Rows:
     pandas = optional_module("file", "pandas", "pandas")
-    with open_bytes(path) as file, _open_stata(file, how) as reader:
-        label_set_of = dict(zip(reader.variable_labels(), reader._lbllist, strict=True))
+    with open_bytes(path) as file, _open_stata(file, options) as reader:
+        label_set_by_column = dict(zip(reader.variable_labels(), reader._lbllist, strict=True))
         # Years are stored as plain numbers.
-        reader._fmtlist = ["%9.0g" if form.startswith("%ty") else form for form in reader._fmtlist]
-        step = max(1, _CHUNK_BYTES // reader._dtype.itemsize)
-        sizes = [min(step, reader._nobs - start) for start in range(0, max(reader._nobs, 1), step)]
+        reader._fmtlist = [
+            "%9.0g" if display_format.startswith("%ty") else display_format for display_format in reader._fmtlist
+        ]
+        chunk_rows = max(1, _CHUNK_BYTES // reader._dtype.itemsize)
+        sizes = [min(chunk_rows, reader._nobs - start) for start in range(0, max(reader._nobs, 1), chunk_rows)]
         frame = pandas.concat([reader.read(size, convert_dates, columns=names).copy() for size in sizes])
         label_sets = reader.value_labels()
-    labels = [label_sets.get(label_set_of[name], {}) for name in names]
-    missing = [(_STATA_MISSING,) if max(codes, default=0) >= float(_STATA_MISSING.low) else () for codes in labels]
-    return _Rows(frame, [*map(_Variable, labels, missing)])
+    labels = [label_sets.get(label_set_by_column[name], {}) for name in names]
+    missing_codes = [
+        (_STATA_MISSING,) if max(codes, default=0) >= float(_STATA_MISSING.low) else () for codes in labels
+    ]
+    return _Rows(frame, [*map(_Variable, labels, missing_codes)])
 
 
-def read_spss(path: Path, how: Reading) -> list[Table]:
-    """Read a file of SPSS, in which the values that a column declares as missing are gaps."""
+def read_spss(path: Path, options: Reading) -> list[Table]:
+    """Read an SPSS file, and blank the values that a column declares as missing."""
     pyreadstat = optional_module("file", "pyreadstat", "pyreadstat", "formats")
-    encoding = how.other_encoding if how.by_codes else ""
+    encoding = options.other_encoding if options.by_codes else ""
     read = partial(pyreadstat.read_sav, str(path), encoding="ISO-8859-1" if encoding else None)
 
     def describe_variable(name: str) -> _Variable:
         ranges = metadata.missing_ranges.get(name, ())
-        missing = tuple(MissingCodes(ends["lo"], ends["hi"]) for ends in ranges)
+        missing_codes = tuple(MissingCodes(ends["lo"], ends["hi"]) for ends in ranges)
         measure = metadata.variable_measure.get(name, "").replace("unknown", "")
         if metadata.readstat_variable_types[name] == "string":
             measure = ""  # SPSS calls all texts nominal, also those that spell numbers.
-        return _Variable(metadata.variable_value_labels.get(name, {}), missing, measure)
+        return _Variable(metadata.variable_value_labels.get(name, {}), missing_codes, measure)
 
     def read_rows(names: list[str], convert_dates: bool) -> _Rows:
         frame, _ = read(usecols=names, disable_datetime_conversion=not convert_dates)
@@ -119,7 +126,7 @@ def read_spss(path: Path, how: Reading) -> list[Table]:
     try:
         _, metadata = read(metadataonly=True, user_missing=True)
         contents = Contents(metadata.column_names, metadata.number_rows or 0, path.stat().st_size)
-        return [_read_labelled(path, contents, read_rows, encoding, how)]
+        return [_read_labelled(path, contents, read_rows, encoding, options)]
     except Exception as error:
         if isinstance(error, UnicodeError) or "byte sequence" in str(error):
             raise explain_encoding(path, "the encoding that it declares") from error
@@ -127,78 +134,102 @@ def read_spss(path: Path, how: Reading) -> list[Table]:
 
 
 def _read_labelled(
-    path: Path, contents: Contents, read_rows: Callable[[list[str], bool], _Rows], encoding: str, how: Reading
+    path: Path, contents: Contents, read_rows: Callable[[list[str], bool], _Rows], encoding: str, options: Reading
 ) -> Table:
-    """Return the used columns with their codebooks. With an ``encoding``, the library gives texts as Latin-1."""
+    """Return a table of the used columns with their codebooks.
+
+    If ``encoding`` is given, ``read_rows`` returns texts as Latin-1, and they are decoded here.
+    """
     notes: list[str] = []
-    decode_name = _make_decoder(path, contents.names, encoding, how, notes)
-    selection = select_contents(path, contents._replace(names=[*map(decode_name, contents.names)]), how)
+    decode_name = _make_decoder(path, contents.names, encoding, options, notes)
+    selection = select_contents(path, contents._replace(names=[*map(decode_name, contents.names)]), options)
     stored_names = [contents.names[index] for index in selection.indices]
-    names = how.spell_names(selection.names)
+    names = options.spell_names(selection.names)
     try:
         frame, variables = read_rows(stored_names, True)
     except (OverflowError, ValueError):
         # An impossible date does no harm in a column that is only copied to the predictions.
         frame, variables = read_rows(stored_names, False)
         for stored_name, name in zip(stored_names, names, strict=True):
-            if not how.features or name in how.features:
-                frame[stored_name] = _read_dates(path, read_rows, stored_name, name, how)
+            if not options.features or name in options.features:
+                frame[stored_name] = _read_dates(path, read_rows, stored_name, name, options)
     frame = frame.set_axis(selection.names, axis=1)
-    if not how.by_codes:
+    if not options.by_codes:
         labels = {name: variable.labels for name, variable in zip(frame, variables, strict=True)}
-        return replace_codes(path, frame, labels, how)._replace(dropped=selection.unused)
+        return replace_codes(path, frame, labels, options)._replace(dropped=selection.unused)
     cells = {name: series.unique() for name, series in frame.items() if series.dtype.kind == "O"}
-    declared = [text for variable in variables for pair in variable.labels.items() for text in pair]
-    decode = _make_decoder(path, [*declared, *(cell for own in cells.values() for cell in own)], encoding, how, notes)
-    for name, distinct in cells.items() if encoding else ():
-        frame[name] = frame[name].map({cell: decode(cell) for cell in distinct})
-    CELL.check(path, max((len(str(text)) for text in declared), default=0))
-    codebooks = {name: _make_codebook(variable, decode, how) for name, variable in zip(names, variables, strict=True)}
-    table = frame_table(str(path), frame, how)._replace(dropped=selection.unused, notes=tuple(notes[:1]))
-    return attach_codebooks(table, codebooks, how)
+    codebook_texts = [text for variable in variables for pair in variable.labels.items() for text in pair]
+    decode = _make_decoder(
+        path,
+        [*codebook_texts, *(cell for column_cells in cells.values() for cell in column_cells)],
+        encoding,
+        options,
+        notes,
+    )
+    for name, distinct_cells in cells.items() if encoding else ():
+        frame[name] = frame[name].map({cell: decode(cell) for cell in distinct_cells})
+    CELL.check(path, max((len(str(text)) for text in codebook_texts), default=0))
+    codebooks = {
+        name: _make_codebook(variable, decode, options) for name, variable in zip(names, variables, strict=True)
+    }
+    table = frame_table(str(path), frame, options)._replace(dropped=selection.unused, notes=tuple(notes[:1]))
+    return attach_codebooks(table, codebooks, options)
 
 
 def _read_dates(
-    path: Path, read_rows: Callable[[list[str], bool], _Rows], stored_name: str, name: str, how: Reading
+    path: Path, read_rows: Callable[[list[str], bool], _Rows], stored_name: str, name: str, options: Reading
 ) -> Any:
     """Return one column with its dates converted, if it has any; raise ConfigError if one is impossible."""
     with suppress(OverflowError, ValueError):
         return read_rows([stored_name], True).frame[stored_name]
-    advice = advise("data.drop", (*how.drop, name), ": {}")
+    advice = advise("data.drop", (*options.drop, name), ": {}")
     raise ConfigError(
         f"{str(path)!r}, column {name!r} has an impossible date. Correct it, or leave it out" + advice + "."
     )
 
 
 def _make_decoder(
-    path: Path, cells: Iterable[Any], encoding: str, how: Reading, notes: list[str]
+    path: Path, cells: Iterable[Any], encoding: str, options: Reading, notes: list[str]
 ) -> Callable[[Any], Any]:
-    """Return a function that decodes these cells, which were read as Latin-1, and keeps those that are no texts."""
+    """Return a function that decodes texts which were read as Latin-1, and leaves other values unchanged.
+
+    The encoding is chosen so that it suits the given ``cells``.
+    """
     if not encoding:
         return lambda cell: cell
-    chosen = choose_encoding(path, [cell.encode("latin-1") for cell in cells if isinstance(cell, str)], encoding)
-    if chosen != "utf-8" and not how.other_encoding:
+    actual_encoding = choose_encoding(
+        path, [cell.encode("latin-1") for cell in cells if isinstance(cell, str)], encoding
+    )
+    if actual_encoding != "utf-8" and not options.other_encoding:
         advice = advise("data.encoding", None, "; {} names another encoding")
         notes.append("texts that are not in UTF-8 are read as Latin-1" + advice)
-        chosen = "utf-8"
+        actual_encoding = "utf-8"
 
     def decode(cell: Any) -> Any:
         try:
-            return cell.encode("latin-1").decode(chosen) if isinstance(cell, str) else cell
+            return cell.encode("latin-1").decode(actual_encoding) if isinstance(cell, str) else cell
         except UnicodeError:
             return cell
 
     return decode
 
 
-def _make_codebook(variable: _Variable, decode: Callable[[Any], Any], how: Reading) -> Codebook:
-    def spell(value: Any) -> str:
-        return how.rules.clean(spell_cell(decode(value)))
+def _make_codebook(variable: _Variable, decode: Callable[[Any], Any], options: Reading) -> Codebook:
+    def format_value(value: Any) -> str:
+        return options.rules.clean(spell_cell(decode(value)))
 
-    def bound(end: float | str) -> float | str:
+    def convert_bound(end: float | str) -> float | str:
         # A schema is stored as JSON, which has no infinity.
-        return spell(end) if isinstance(end, str) else float(np.clip(end, -sys.float_info.max, sys.float_info.max))
+        return (
+            format_value(end) if isinstance(end, str) else float(np.clip(end, -sys.float_info.max, sys.float_info.max))
+        )
 
-    labels = {spell(code): spell(label) for code, label in variable.labels.items() if spell(code) and spell(label)}
-    missing = tuple(MissingCodes(bound(codes.low), bound(codes.high)) for codes in variable.missing)
-    return Codebook(labels, missing, variable.measure)
+    labels = {
+        format_value(code): format_value(label)
+        for code, label in variable.labels.items()
+        if format_value(code) and format_value(label)
+    }
+    missing_codes = tuple(
+        MissingCodes(convert_bound(codes.low), convert_bound(codes.high)) for codes in variable.missing
+    )
+    return Codebook(labels, missing_codes, variable.measure)

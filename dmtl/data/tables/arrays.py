@@ -1,4 +1,4 @@
-"""Files of arrays: those of numpy, libsvm, LEAF and MATLAB. None of them can run code."""
+"""Reading the array files of NumPy, libsvm, LEAF and MATLAB. None of these files can run code."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _MATLAB_COMPRESSED = 15
 _BYTE_ORDERS: dict[bytes, Literal["little", "big"]] = {b"IM": "little", b"MI": "big"}
 
 
-def read_npz(path: Path, how: Reading) -> list[Table]:
+def read_npz(path: Path, options: Reading) -> list[Table]:
     """Read the arrays of a .npz file; pickled objects are never loaded."""
     columns: dict[str, Any] = {}
     location = repr(str(path))
@@ -40,16 +40,16 @@ def read_npz(path: Path, how: Reading) -> list[Table]:
         if not is_zipfile(path):
             raise ValueError("it is no .npz file")
         check_archive(path)
-        # opened here, because numpy leaves the file open where the archive is broken
+        # The file is opened here, because NumPy leaves it open if the archive is broken.
         with path.open("rb") as file, np.load(file, allow_pickle=False) as archive:
-            needed = {*map(folded, how.only)}
-            dropped = {*how.drop, *(how.model.drop if how.model else ())} - {how.task, "x", "X"}
-            for name in (name for name in archive.files if not needed or folded(name) in needed):
+            needed_names = {*map(folded, options.only)}
+            dropped_names = {*options.drop, *(options.model.drop if options.model else ())} - {options.task, "x", "X"}
+            for name in (name for name in archive.files if not needed_names or folded(name) in needed_names):
                 location = f"{str(path)!r}, array {name!r}"
                 try:
                     columns[name] = archive[name]
                 except ValueError:
-                    if name in dropped:
+                    if name in dropped_names:
                         continue
                     raise
                 if not isinstance(columns[name], np.ndarray):
@@ -66,10 +66,10 @@ def is_libsvm(path: Path) -> bool:
     return bool(_LIBSVM.match(start if len(start) < 2**12 else start.rpartition(b" ")[0]))
 
 
-def read_libsvm(path: Path, how: Reading) -> list[Table]:
-    """Read sparse rows ``target qid:task feature:value ..``; a feature's number is its column.
+def read_libsvm(path: Path, options: Reading) -> list[Table]:
+    """Read sparse rows ``target qid:task feature:value ..``, in which a feature's number is its column index.
 
-    Other readers start at column 1 if no row has a feature 0, which depends on the file.
+    Other readers count from 1 if no row has a feature 0, so their column indices depend on the file.
     """
     datasets = optional_module("file", "scikit-learn", "sklearn.datasets")
     try:
@@ -89,12 +89,12 @@ class _Leaf(msgspec.Struct):
 
 
 def leaf_files(folder: Path) -> list[Path]:
-    """Return the files of a folder that LEAF has made: .json files alone, or those in its folders train and test."""
+    """Return the .json files of a LEAF data set, from its folders ``train`` and ``test`` or else from its top level."""
     train, test = (sorted((folder / split).glob("*.json")) for split in ("train", "test"))
     return [*train, *test] if train and test else sorted(folder.glob("[!.]*.json"))
 
 
-def read_leaf(path: Path, how: Reading) -> list[Table]:
+def read_leaf(path: Path, options: Reading) -> list[Table]:
     """Read a file or a folder of LEAF: each user is a task, and the rows in the folder ``test`` are test rows."""
     tables = []
     number = 0
@@ -102,20 +102,22 @@ def read_leaf(path: Path, how: Reading) -> list[Table]:
         check_file(file)
         location = repr(str(file))
         try:
-            with open_text(file, how.encoding) as opened:
-                text = opened.read()
+            with open_text(file, options.encoding) as stream:
+                text = stream.read()
             check_nesting(file, text[: 2**20])
             for user, arrays in msgspec.json.decode(text, type=_Leaf).user_data.items():
                 number += 1
                 location = f"{str(file)!r}, user {user!r}"
-                if how.keep and not how.keep(tidy(user)):
+                if options.keep and not options.keep(tidy(user)):
                     continue
-                columns = {name: flatten_rows(np.array(msgspec.json.decode(raw))) for name, raw in arrays.items()}
-                rows = max((len(column) for column in columns.values() if column.ndim), default=0)
-                if not rows:
+                columns = {
+                    name: flatten_rows(np.array(msgspec.json.decode(raw_json))) for name, raw_json in arrays.items()
+                }
+                row_count = max((len(column) for column in columns.values() if column.ndim), default=0)
+                if not row_count:
                     continue
                 if path.is_dir() and file.parent != path:
-                    columns["test"] = np.full(rows, file.parent.name == "test")
+                    columns["test"] = np.full(row_count, file.parent.name == "test")
                 tables.append(Table(str(file), "array", columns, tidy(user), f"user {user!r}", number))
         except (ValueError, RecursionError, OverflowError, msgspec.DecodeError) as error:
             advice = 'JSON is read in the form of LEAF: {"user_data": {"NAME": {"x": rows, "y": targets}}}.'
@@ -123,7 +125,7 @@ def read_leaf(path: Path, how: Reading) -> list[Table]:
     return tables
 
 
-def read_matlab(path: Path, how: Reading) -> list[Table]:
+def read_matlab(path: Path, options: Reading) -> list[Table]:
     """Read cell arrays X and Y with a cell for each task, or plain arrays."""
     try:
         with path.open("rb") as file:
@@ -131,22 +133,28 @@ def read_matlab(path: Path, how: Reading) -> list[Table]:
             variables = _read_matlab_73(path) if is_hdf5 else _read_matlab_5(path, file)
     except Exception as error:
         raise unreadable(repr(str(path)), error, "Save cell arrays X and Y with a cell for each task.") from error
-    cells = {name: value for name, value in variables.items() if isinstance(value, list)}
-    count = len(cells.get("X", cells.get("x", ())))
-    if not count and cells and not {"x", "X"} & variables.keys():
-        raise ConfigError(f"{str(path)!r} has the cell arrays {shown(', '.join(cells))}. Save those to use as X and Y.")
-    if not count:
-        plain = {name: _convert_matlab_array(name, value) for name, value in variables.items() if name not in cells}
-        return [Table(str(path), "array", plain)]
+    cell_arrays = {name: value for name, value in variables.items() if isinstance(value, list)}
+    task_count = len(cell_arrays.get("X", cell_arrays.get("x", ())))
+    if not task_count and cell_arrays and not {"x", "X"} & variables.keys():
+        raise ConfigError(
+            f"{str(path)!r} has the cell arrays {shown(', '.join(cell_arrays))}. Save those to use as X and Y."
+        )
+    if not task_count:
+        arrays = {
+            name: _convert_matlab_array(name, value) for name, value in variables.items() if name not in cell_arrays
+        }
+        return [Table(str(path), "array", arrays)]
     tables = list[Table]()
-    for cell in range(count):
-        columns = {name: _convert_matlab_array(name, row[cell]) for name, row in cells.items() if len(row) == count}
+    for cell in range(task_count):
+        columns = {
+            name: _convert_matlab_array(name, row[cell]) for name, row in cell_arrays.items() if len(row) == task_count
+        }
         tables.append(Table(str(path), "array", columns, str(cell + 1), f"cell {cell + 1}"))
     return tables
 
 
 def _convert_matlab_array(name: str, value: Any) -> Any:
-    """Return features as they are, and a matrix of one row or column as a vector."""
+    """Return the features ``x`` as a matrix, and any other matrix of one row or one column as a vector."""
     if not isinstance(value, np.ndarray):
         if name.lower() == "x" or 1 not in value.shape:
             return compressed(value)
@@ -160,16 +168,19 @@ def _read_matlab_5(path: Path, file: IO[bytes]) -> dict[str, Any]:
 
     _check_matlab_elements(path, file)
     file.seek(0)
-    containers = sum(prod(shape) * 8 for _, shape, kind in whosmat(file) if kind in ("cell", "struct"))
-    check_unpacked(path, path.stat().st_size, containers)
+    container_bytes = sum(prod(shape) * 8 for _, shape, kind in whosmat(file) if kind in ("cell", "struct"))
+    check_unpacked(path, path.stat().st_size, container_bytes)
     variables = {name: value for name, value in loadmat(file).items() if not name.startswith("__")}
     return {name: list(value.ravel("F")) if value.dtype.kind == "O" else value for name, value in variables.items()}
 
 
 def _check_matlab_elements(path: Path, file: IO[bytes]) -> None:
-    """Refuse unknown types, on which scipy crashes, and too large contents, which it unpacks without a bound."""
+    """Raise an error for unknown element types, on which SciPy crashes, and for contents that unpack too large.
+
+    SciPy would unpack such contents without a bound.
+    """
     size = path.stat().st_size
-    unpacked = 0
+    unpacked_bytes = 0
     file.seek(126)
     byte_order = _BYTE_ORDERS.get(file.read(2))
     while byte_order and len(tag := file.read(8)) == 8:
@@ -183,13 +194,13 @@ def _check_matlab_elements(path: Path, file: IO[bytes]) -> None:
         end = file.tell() + length + padding
         decompressor = zlib.decompressobj()
         while kind == _MATLAB_COMPRESSED and (block := file.read(min(2**14, end - file.tell()))):
-            unpacked += len(decompressor.decompress(block))
-            check_unpacked(path, size, unpacked)
+            unpacked_bytes += len(decompressor.decompress(block))
+            check_unpacked(path, size, unpacked_bytes)
         file.seek(end)
 
 
 def _read_matlab_73(path: Path) -> dict[str, Any]:
-    """Read the variables of a file that is HDF5 inside, where axes are in reverse and cells are references."""
+    """Read the variables of a version 7.3 file, which is HDF5 with reversed axes and with references as cells."""
     h5py = optional_module("file", "h5py", "h5py", "formats")
     variables: dict[str, Any] = {}
     read_dataset = DatasetReader(path)

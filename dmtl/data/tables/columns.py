@@ -1,4 +1,4 @@
-"""One column as numbers or as names. A cell that is neither, or could be either of two, is refused with its place."""
+"""Converting one column to numbers or to category names. An invalid or ambiguous cell is reported with its location."""
 
 from __future__ import annotations
 
@@ -33,21 +33,25 @@ MARKS = {".": "point", ",": "comma"}
 
 
 class Seen(msgspec.Struct, frozen=True, array_like=True):
-    """How many cells of a column are of each kind. It holds no cell, and that of a whole is the sum of its parts'."""
+    """The number of cells of each kind in a column, in which ``truths`` are Booleans and ``gaps`` are missing values.
+
+    It holds no cell values, and the counts of a whole column are the sum of the counts of its parts. ``padded`` says
+    whether a number has leading zeros.
+    """
 
     numbers: int = 0
     texts: int = 0
     truths: int = 0
     gaps: int = 0
     fractions: bool = False
-    """whether a number is more than digits"""
+    """Whether some number is not written as a plain integer."""
     padded: bool = False
     marks: str = ""
-    """the decimal marks that its numbers prove"""
+    """The decimal marks that the column's unambiguous numbers use."""
     commas: bool = False
-    """whether a number has a comma"""
+    """Whether some number contains a comma."""
     declared: bool = False
-    """whether a file declares the column to be categories"""
+    """Whether a file declares the column to be categorical."""
 
     @property
     def is_empty(self) -> bool:
@@ -66,72 +70,78 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
         )
 
 
-def seen(table: Table, name: str, how: Reading) -> Seen:
-    """Count the cells of a column."""
+def seen(table: Table, name: str, options: Reading) -> Seen:
+    """Return the number of numeric, text, Boolean and missing cells in a column."""
     column = table.columns[name]
     if not isinstance(column, Text):
-        known = (numbers := _convert_typed(table, name, how))[~np.isnan(numbers)]
+        valid_numbers = (numbers := _convert_typed(table, name, options))[~np.isnan(numbers)]
         if column.dtype.kind == "b":
-            return Seen(truths=len(known))
-        fractions = bool((known != np.rint(known)).any())
-        return Seen(len(known), gaps=len(numbers) - len(known), fractions=fractions, marks="." if fractions else "")
-    declared = how.onehot and name in table.categorical
-    if how.is_exact(name) or declared:
-        gaps = int(np.count_nonzero(column.where(("", *how.gaps).__contains__)))
-        return Seen(texts=len(column) - gaps, gaps=gaps, declared=declared)
-    count = np.bincount(column.kinds(how.gaps)[column.codes], minlength=len(Kind)).tolist()
+            return Seen(truths=len(valid_numbers))
+        has_fractions = bool((valid_numbers != np.rint(valid_numbers)).any())
+        return Seen(
+            len(valid_numbers),
+            gaps=len(numbers) - len(valid_numbers),
+            fractions=has_fractions,
+            marks="." if has_fractions else "",
+        )
+    is_declared = options.onehot and name in table.categorical
+    if options.is_exact(name) or is_declared:
+        gap_count = int(np.count_nonzero(column.where(("", *options.gaps).__contains__)))
+        return Seen(texts=len(column) - gap_count, gaps=gap_count, declared=is_declared)
+    kind_counts = np.bincount(column.kinds(options.gaps)[column.codes], minlength=len(Kind)).tolist()
     return Seen(
-        numbers=sum(count[kind] for kind in NUMBERS),
-        texts=count[Kind.TEXT] + count[Kind.ERROR],
-        truths=count[Kind.TRUTH],
-        gaps=sum(count[kind] for kind in GAPS),
-        fractions=any(count[kind] for kind in MARKED),
-        padded=bool(count[Kind.PADDED]),
-        marks="".join(mark for mark, kind in ((".", Kind.POINT), (",", Kind.COMMA)) if count[kind]),
-        commas=any(count[kind] for kind in MARKED) and any("," in value for value in column.values),
+        numbers=sum(kind_counts[kind] for kind in NUMBERS),
+        texts=kind_counts[Kind.TEXT] + kind_counts[Kind.ERROR],
+        truths=kind_counts[Kind.TRUTH],
+        gaps=sum(kind_counts[kind] for kind in GAPS),
+        fractions=any(kind_counts[kind] for kind in MARKED),
+        padded=bool(kind_counts[Kind.PADDED]),
+        marks="".join(mark for mark, kind in ((".", Kind.POINT), (",", Kind.COMMA)) if kind_counts[kind]),
+        commas=any(kind_counts[kind] for kind in MARKED) and any("," in value for value in column.values),
     )
 
 
-def as_numbers(table: Table, name: str, how: Reading) -> Vec:
-    """Return a column as numbers (m,), NaN where it has no value; raise ConfigError at a cell that is no number."""
+def as_numbers(table: Table, name: str, options: Reading) -> Vec:
+    """Return a column as numbers (m,), with NaN for missing values; raise ConfigError at a non-numeric cell."""
     column = table.columns[name]
     if not isinstance(column, Text):
-        return _convert_typed(table, name, how)
-    kinds = column.kinds(how.gaps)
+        return _convert_typed(table, name, options)
+    kinds = column.kinds(options.gaps)
     if (kinds >= Kind.TEXT).any():
-        raise _no_number(table, name, how, int((kinds >= Kind.TEXT)[column.codes].argmax()))
-    mark = _mark(table, name, how, kinds)
+        raise _no_number(table, name, options, int((kinds >= Kind.TEXT)[column.codes].argmax()))
+    mark = _mark(table, name, options, kinds)
     texts = [plain(value, kind, mark) for value, kind in zip(column.values, kinds.tolist(), strict=True)]
     if table.unit == "array":
         numbers = np.array(texts, np.float64)
-    else:  # the parser of read_csv, whose last bit may differ from numpy's; a fraction keeps it from integers
+    else:  # This is the parser of read_csv, whose last bit may differ from NumPy's. The 0.5 forces floats.
         pandas = optional_module("file", "pandas", "pandas")
         numbers = np.array(pandas.to_numeric(np.array([*texts, "0.5"], object), errors="coerce")[:-1], np.float64)
-        numbers[np.isnan(numbers) & np.isin(kinds, NUMBERS)] = np.inf  # beyond the range
-    return without_gaps(numbers, how)[column.codes]
+        numbers[np.isnan(numbers) & np.isin(kinds, NUMBERS)] = np.inf  # These numbers overflow.
+    return without_gaps(numbers, options)[column.codes]
 
 
-def _convert_typed(table: Table, name: str, how: Reading) -> Vec:
+def _convert_typed(table: Table, name: str, options: Reading) -> Vec:
+    """Return a column that is not text as floats; raise ConfigError for dates and other non-numeric types."""
     column = table.columns[name]
     if column.ndim != 1:
         raise ConfigError(f"{table.at(name)} has {column.ndim} axes; it needs one, a value for each row.")
     if column.dtype.kind == "M" and len(column):
-        way = "Convert it to a number, or leave it out" + advise("data.drop", (*how.drop, name), ": {}") + "."
+        advice = "Convert it to a number, or leave it out" + advise("data.drop", (*options.drop, name), ": {}") + "."
         location = table.at(name, 0)
-        raise TableError(f"{location} is {str(column[0])[:10]}, a date. " + way, f"{location} is a date. " + way)
+        raise TableError(f"{location} is {str(column[0])[:10]}, a date. " + advice, f"{location} is a date. " + advice)
     if column.dtype.kind not in "biufM":
         raise ConfigError(f"{table.at(name)} holds {column.dtype}, not numbers or text. Convert it.")
-    return without_gaps(column.astype(np.float64, copy=False), how)
+    return without_gaps(column.astype(np.float64, copy=False), options)
 
 
-def without_gaps(numbers: Vec, how: Reading) -> Vec:
-    """Return numbers with NaN for those that the user has declared to mean no value."""
-    gaps = [float(plain(gap, kind, ".")) for gap in how.gaps if (kind := kind_of(gap)) in NUMBERS]
+def without_gaps(numbers: Vec, options: Reading) -> Vec:
+    """Return the numbers with NaN in place of the values that the user has declared as missing."""
+    gaps = [float(plain(gap, kind, ".")) for gap in options.gaps if (kind := kind_of(gap)) in NUMBERS]
     return np.where(np.isin(numbers, gaps), np.nan, numbers) if gaps else numbers
 
 
 def blank_cells(column: Any, rows: Mask) -> Any:
-    """Return a column with gaps in these rows."""
+    """Return a column with missing values in the rows of a mask."""
     if not rows.any():
         return column
     if isinstance(column, Text):
@@ -139,47 +149,47 @@ def blank_cells(column: Any, rows: Mask) -> Any:
     return np.where(rows, np.nan, column)
 
 
-def _mark(table: Table, name: str, how: Reading, kinds: Any) -> str:
-    """Return the decimal mark of the cells that allow both; raise ConfigError where the table leaves it open."""
+def _mark(table: Table, name: str, options: Reading, kinds: Any) -> str:
+    """Return the decimal mark for a column's ambiguous numbers; raise ConfigError if the table does not settle it."""
     column = table.columns[name]
-    proven = table.marks.get(name, "")
-    if not how.decimal and Kind.COMMA in kinds:
+    column_marks = table.marks.get(name, "")
+    if not options.decimal and Kind.COMMA in kinds:
         _check_one_mark(table, name, kinds[column.codes])
-    ambiguous = column.of_kind(Kind.EITHER, how.gaps)
-    if not ambiguous:
+    ambiguous_cells = column.of_kind(Kind.EITHER, options.gaps)
+    if not ambiguous_cells:
         return ""
-    mark = proven if len(proven) == 1 else table.usual
-    if not (mark or proven) and table.separator != ";" and all("." in cell for cell in ambiguous):
+    mark = column_marks if len(column_marks) == 1 else table.usual
+    if not (mark or column_marks) and table.separator != ";" and all("." in cell for cell in ambiguous_cells):
         mark = "."
-    if mark and (how.decimal or table.expected in ("", mark)):
+    if mark and (options.decimal or table.expected in ("", mark)):
         return mark
     raise _ambiguous_number(table, name, int((kinds == Kind.EITHER)[column.codes].argmax()), bool(mark))
 
 
 def _check_one_mark(table: Table, name: str, row_kinds: Any) -> None:
-    """Raise ConfigError if a column has numbers with a decimal comma, and others have a point."""
-    proven = table.marks.get(name, "")
-    # Between commas, "1,2" in a table with decimal points is more likely a list than a number.
-    if len(proven) > 1 or (proven == "," and table.separator == "," and len(table.marks[""]) > 1):
-        points = row_kinds == Kind.POINT
-        commas = row_kinds == Kind.COMMA
-        row = int((points if 0 < points.sum() < commas.sum() else commas).argmax())
+    """Raise ConfigError if a column has numbers with a decimal comma while other numbers have a decimal point."""
+    column_marks = table.marks.get(name, "")
+    # In a comma-separated table with decimal points, "1,2" is more likely a list than a number.
+    if len(column_marks) > 1 or (column_marks == "," and table.separator == "," and len(table.marks[""]) > 1):
+        has_point = row_kinds == Kind.POINT
+        has_comma = row_kinds == Kind.COMMA
+        row = int((has_point if 0 < has_point.sum() < has_comma.sum() else has_comma).argmax())
         advice = "and other numbers have another decimal mark. Correct it."
-        if marks := _advise_marks():
-            advice += " If both marks are meant, give " + marks + " for numbers such as 1,234."
+        if marks_advice := _advise_marks():
+            advice += " If both marks are meant, give " + marks_advice + " for numbers such as 1,234."
         location = table.at(name, row)
         raise TableError(
             f"{location} is {shown(table.columns[name].cell(row))}, " + advice, f"{location} is a number, " + advice
         )
 
 
-def _ambiguous_number(table: Table, name: str, row: int, unexpected_mark: bool) -> TableError:
+def _ambiguous_number(table: Table, name: str, row: int, is_mark_unexpected: bool) -> TableError:
     cell = table.columns[name].cell(row)
     reason = ""
-    if unexpected_mark:
+    if is_mark_unexpected:
         reason = f" The data of the run had a decimal {MARKS[table.expected]}, and this file has not."
-    marks = _advise_marks()
-    advice = " Give " + marks + "." if marks else " Convert the column to numbers."
+    marks_advice = _advise_marks()
+    advice = " Give " + marks_advice + "." if marks_advice else " Convert the column to numbers."
     return TableError(
         f"{table.at(name, row)} is {shown(cell)}, which is {plain(cell, Kind.EITHER, '.')} with a decimal point and "
         f"{plain(cell, Kind.EITHER, ',')} with a decimal comma.{reason}" + advice,
@@ -191,85 +201,95 @@ def _advise_marks() -> str:
     return advise("data.decimal", "point") + advise("data.decimal", "comma", " or {}")
 
 
-def _no_number(table: Table, name: str, how: Reading, row: int) -> ConfigError:
+def _no_number(table: Table, name: str, options: Reading, row: int) -> ConfigError:
     cell = table.columns[name].cell(row)
     gap_advice = ""
-    if len(cell) <= 60 and '"' not in cell and (as_gap := _advise_gap(cell, how, " If it means no value, give {}")):
-        gap_advice = as_gap + "."
+    if (
+        len(cell) <= 60
+        and '"' not in cell
+        and (gap_hint := _advise_gap(cell, options, " If it means no value, give {}"))
+    ):
+        gap_advice = gap_hint + "."
     location = table.at(name, row)
     return TableError(
-        f"{location} is {shown(cell)}" + _advise_on_text(table, name, how, cell, gap_advice),
-        f"{location} is a text" + _advise_on_text(table, name, how, cell, ""),
+        f"{location} is {shown(cell)}" + _advise_on_text(table, name, options, cell, gap_advice),
+        f"{location} is a text" + _advise_on_text(table, name, options, cell, ""),
     )
 
 
-def _advise_gap(cell: str, how: Reading, phrase: str) -> str:
-    gaps = advise("data.gaps", (*how.gaps, cell), phrase)
-    return gaps if how.fill or how.features else gaps + advise("data.missing", "mean", ",{}")
+def _advise_gap(cell: str, options: Reading, phrase: str) -> str:
+    """Return advice on declaring a cell as a missing value, inserted into the template ``phrase``."""
+    advice = advise("data.gaps", (*options.gaps, cell), phrase)
+    return advice if options.fill or options.features else advice + advise("data.missing", "mean", ",{}")
 
 
-def _advise_on_text(table: Table, name: str, how: Reading, cell: str, gap_advice: str) -> str:
-    """Return the end of the message on a text in a column of numbers."""
-    as_text = (*how.text, name)
-    drop = "leave it out" + advise("data.drop", (*how.drop, name), ": {}") + "."
-    if name in how.row_values:
+def _advise_on_text(table: Table, name: str, options: Reading, cell: str, gap_advice: str) -> str:
+    """Return the end of the error message about a text in a numeric column."""
+    text_columns = (*options.text, name)
+    drop_advice = "leave it out" + advise("data.drop", (*options.drop, name), ": {}") + "."
+    if name in options.row_values:
         return ", which is no number. Correct it or remove the row."
-    if how.features or how.stored:
+    if options.features or options.stored:
         return ", and the run had numbers there. Correct it." + gap_advice
-    if name in how.targets:
-        as_classes = advise("data.text", as_text, " If the targets are classes, give {}.")
-        return ", which is no number. Correct it." + gap_advice + as_classes
+    if name in options.targets:
+        classes_advice = advise("data.text", text_columns, " If the targets are classes, give {}.")
+        return ", which is no number. Correct it." + gap_advice + classes_advice
     if is_date(cell):  # As categories, dates would let each task learn its test days from the other tasks.
-        return ", a date. Convert it to a number, or " + drop
-    if seen(table, name, how._replace(rules=Rules(), text=())).numbers or kind_of(cell) == Kind.ERROR:
-        as_categories = advise("data.text", as_text, " If all are categories, give {}.")
-        return ", among numbers. Correct it." + gap_advice + as_categories + " Or " + drop
-    if is_quantity(cell) or how.onehot:
-        as_categories = advise("data.text", as_text, ", read it as categories: {}")
-        return ", no plain number. Convert the column" + as_categories + ", or " + drop
-    has_task = how.task in table.columns or table.name
-    as_task = "" if has_task else advise("data.task", name, " If it names the tasks, give {}.")
-    encode = advise("data.categories", "onehot", "Give {}") or "Encode it as numbers"
-    return ": it holds text. " + encode + ", or " + drop + as_task
+        return ", a date. Convert it to a number, or " + drop_advice
+    if seen(table, name, options._replace(rules=Rules(), text=())).numbers or kind_of(cell) == Kind.ERROR:
+        categories_advice = advise("data.text", text_columns, " If all are categories, give {}.")
+        return ", among numbers. Correct it." + gap_advice + categories_advice + " Or " + drop_advice
+    if is_quantity(cell) or options.onehot:
+        categories_advice = advise("data.text", text_columns, ", read it as categories: {}")
+        return ", no plain number. Convert the column" + categories_advice + ", or " + drop_advice
+    has_task = options.task in table.columns or table.name
+    task_advice = "" if has_task else advise("data.task", name, " If it names the tasks, give {}.")
+    encoding_advice = advise("data.categories", "onehot", "Give {}") or "Encode it as numbers"
+    return ": it holds text. " + encoding_advice + ", or " + drop_advice + task_advice
 
 
-def as_names(table: Table, name: str, how: Reading) -> Text:
-    """Return a column of categories or classes, empty where it has no value."""
+def as_names(table: Table, name: str, options: Reading) -> Text:
+    """Return a column of categories or classes as text, with empty strings for missing values."""
     column = table.text(name)
-    gaps = {*how.gaps}
-    if not how.is_exact(name):
-        gaps.update(column.of_kind(Kind.GAP), ("?", ".") if name in how.targets else ())
+    gaps = {*options.gaps}
+    if not options.is_exact(name):
+        gaps.update(column.of_kind(Kind.GAP), ("?", ".") if name in options.targets else ())
         if errors := column.of_kind(Kind.ERROR, gaps):
             raise TableError(
                 f"{table.at(name, int(column.where(errors[0].__eq__).argmax()))} is {shown(errors[0])}, an error of a "
-                "spreadsheet. Correct it" + _advise_gap(errors[0], how, ", or give {}") + "."
+                "spreadsheet. Correct it" + _advise_gap(errors[0], options, ", or give {}") + "."
             )
     return column.mapped(lambda value: "" if value in gaps else value) if gaps & {*column.values} else column
 
 
 def likeness(category: str) -> str | float:
-    """Return what the spellings of a category have in common: spreadsheets turn 01 into 1, and frames 1 into 1.0."""
+    """Return a key that is equal for all spellings of a category, such as 01, 1 and 1.0.
+
+    Spreadsheets turn 01 into 1, and data frames turn 1 into 1.0.
+    """
     kind = kind_of(category)
     return float(plain(category, kind, ".")) if kind in NUMBERS and len(category) < 16 else folded(category)
 
 
 def check_distinct(
-    table: Table, name: str, column: Text, names: Iterable[str], how: Reading, key: Callable[[str], Any] = likeness
+    table: Table, name: str, column: Text, names: Iterable[str], options: Reading, key: Callable[[str], Any] = likeness
 ) -> None:
-    """Raise ConfigError where a column has one of several spellings among the ``names`` of all tables."""
-    if how.is_exact(name):
+    """Raise ConfigError if a value of a column has several spellings among the ``names`` of all tables."""
+    if options.is_exact(name):
         return
     spellings = dict[Any, list[str]]()
-    for one in names:
-        spellings.setdefault(key(one), []).append(one)
-    doubled = {one: alike for alike in spellings.values() if len(alike) > 1 for one in alike}
-    if own := [code for code, value in enumerate(column.values) if value in doubled]:
-        rarest = min(own, key=np.bincount(column.codes).__getitem__)
-        cell = column.values[rarest]
-        other = next(one for one in doubled[cell] if one != cell)
-        location = table.at(name, int((column.codes == rarest).argmax()))
-        advice = "Spell them alike" + advise("data.text", (*how.text, name), ", or give {} if they differ") + "."
+    for spelling in names:
+        spellings.setdefault(key(spelling), []).append(spelling)
+    variants_by_spelling = {
+        spelling: variants for variants in spellings.values() if len(variants) > 1 for spelling in variants
+    }
+    if conflicting_codes := [code for code, value in enumerate(column.values) if value in variants_by_spelling]:
+        rarest_code = min(conflicting_codes, key=np.bincount(column.codes).__getitem__)
+        cell = column.values[rarest_code]
+        other_spelling = next(spelling for spelling in variants_by_spelling[cell] if spelling != cell)
+        location = table.at(name, int((column.codes == rarest_code).argmax()))
+        advice = "Spell them alike" + advise("data.text", (*options.text, name), ", or give {} if they differ") + "."
         raise TableError(
-            f"{location} is {shown(cell)}, and other rows have {shown(other)}. " + advice,
+            f"{location} is {shown(cell)}, and other rows have {shown(other_spelling)}. " + advice,
             f"{location} differs from other rows only in its spelling. " + advice,
         )

@@ -1,9 +1,9 @@
-"""Tables in text, parsed by pandas some rows at a time.
+"""Reading delimited text files with pandas, one chunk of rows at a time.
 
-A column stays numbers only where its text could mean nothing else. Any other column is kept as ``Text``, for the
-schema to decide on; if that shows late in the file, the file is read again. The decision is made before rows are
-chosen, so it is the same on all ranks. Of a dropped column only the first bytes of each cell are looked at, to tell
-empty rows and totals.
+A column stays numeric only if its text could mean nothing else. Any other column is kept as ``Text``, and the schema
+decides its type. If a column turns out to need its text late in the file, the file is read again. The decision is made
+before rows are selected, so it is the same on all ranks. Of a dropped column, only the first bytes of each cell are
+read, in order to recognise empty rows and totals.
 """
 
 from __future__ import annotations
@@ -33,95 +33,107 @@ from dmtl.data.tables.table import IDENTIFIER, Reading, Table, Text, are_beyond_
 __all__ = ["list_text_columns", "parsed", "read_delimited"]
 
 CHUNK = 2**21
-"""cells that are parsed at a time"""
+"""The number of cells that are parsed at a time."""
 FEWEST = 256
-"""rows that are, however wide"""
+"""The minimum number of rows that are parsed at a time, however wide they are."""
 HEAD = 100, 12, 2**18
-"""rows from which the layout is found; so many lines are enough beyond so many characters"""
+"""The layout is inferred from the first 100 rows, or from at least 12 lines once 2**18 characters have been read."""
 LINE = 32
-"""longest cells that make the longest line"""
+"""The maximum length of a line, as a multiple of the maximum length of a cell."""
 DROPPED = "S32"
-"""the type of a dropped column"""
+"""The dtype of a dropped column, which keeps only the first bytes of each cell."""
 
 
-def read_delimited(path: Path, how: Reading) -> list[Table]:
-    """Read a text file; one without rows has no table."""
-    table = parsed(Table(str(path), "column", {}), lambda: open_text(path, how.encoding), how, how.separator)
+def read_delimited(path: Path, options: Reading) -> list[Table]:
+    """Return a list with the table of a text file, or an empty list if the file has no rows."""
+    table = parsed(
+        Table(str(path), "column", {}), lambda: open_text(path, options.encoding), options, options.separator
+    )
     return [table] if table.lines is not None else []
 
 
-def list_text_columns(path: Path, how: Reading) -> list[str]:
-    """Return the names of the columns from the first lines; none if these hold no table."""
-    with open_text(path, how.encoding) as file, suppress(ValueError):
-        return layout_of(str(path), _head(str(path), file), how, how.separator).names
+def list_text_columns(path: Path, options: Reading) -> list[str]:
+    """Return the column names from the first lines of a text file, or an empty list if these lines hold no table."""
+    with open_text(path, options.encoding) as file, suppress(ValueError):
+        return layout_of(str(path), _head(str(path), file), options, options.separator).names
     return []
 
 
-def parsed(empty: Table, opened: Callable[[], AbstractContextManager[IO[str]]], how: Reading, given: str = "") -> Table:
-    """Return ``empty`` with the table in a text; ``given`` is its separator, if that is known."""
+def parsed(
+    empty_table: Table,
+    open_stream: Callable[[], AbstractContextManager[IO[str]]],
+    options: Reading,
+    separator: str = "",
+) -> Table:
+    """Return the table ``empty_table`` filled with the rows of the text that ``open_stream`` opens.
+
+    The separator is guessed unless ``separator`` is set.
+    """
     pandas = optional_module("file", "pandas", "pandas")
     try:
-        with opened() as file:
-            layout = layout_of(empty.file, _head(empty.file, file), how, given)
-            if not how.share:
-                return _parse_rows(pandas, empty, layout, how, file)
-            if how.task not in layout.names:
+        with open_stream() as file:
+            layout = layout_of(empty_table.file, _head(empty_table.file, file), options, separator)
+            if not options.share:
+                return _parse_rows(pandas, empty_table, layout, options, file)
+            if options.task not in layout.names:
                 raise ValueError("no column names the tasks")
-            layout = layout._replace(start=0) if how.share[0] else layout
-            with read_range(Path(empty.file), how.share, layout, cast(TextIO, file).encoding) as rows:
-                return _parse_rows(pandas, empty, layout, how, rows)
-    except (ValueError, OSError) as error:  # the errors of pandas and of csv
+            layout = layout._replace(start=0) if options.share[0] else layout
+            with read_range(Path(empty_table.file), options.share, layout, cast(TextIO, file).encoding) as rows:
+                return _parse_rows(pandas, empty_table, layout, options, rows)
+    except (ValueError, OSError) as error:  # These are the errors of pandas and of csv.
         if line := re.search(r"Expected \d+ fields in line (\d+)", str(error)):
-            raise _too_long(empty, int(line[1]) - 1 + layout.start) from None
-        raise unreadable(empty.place, error, "Write it again with a header and rows of equal length.") from error
+            raise _too_long(empty_table, int(line[1]) - 1 + layout.start) from None
+        raise unreadable(empty_table.place, error, "Write it again with a header and rows of equal length.") from error
 
 
-def _parse_rows(pandas: Any, empty: Table, layout: Layout, how: Reading, file: IO[str]) -> Table:
-    late = set[int]()
+def _parse_rows(pandas: Any, empty_table: Table, layout: Layout, options: Reading, file: IO[str]) -> Table:
+    """Parse the rows of a file, and start again whenever a numeric column turns out to need its text."""
+    late_text_columns = set[int]()
     table = None
     while table is None:
         file.seek(0)
-        body = _Body(empty, layout, how, late)
-        rest = _Rest(empty.file, layout, file)
-        table = body.table(pandas, rest)
-        late = body.text
-    if rest.lines > body.rows or rest.longest > CELL.most:
+        parser = _Body(empty_table, layout, options, late_text_columns)
+        row_stream = _Rest(empty_table.file, layout, file)
+        table = parser.table(pandas, row_stream)
+        late_text_columns = parser.text
+    if row_stream.lines > parser.rows or row_stream.longest > CELL.most:
         file.seek(0)
-        _check_cells(empty, layout, file)
+        _check_cells(empty_table, layout, file)
     return table
 
 
 def _head(path: str, file: IO[str]) -> list[str]:
+    """Return the first lines of a file, from which its layout is inferred."""
     lines: list[str] = []
     size = 0
-    rows = 0
-    quotes = 0
-    while (rows < HEAD[0] if size < HEAD[2] else len(lines) < HEAD[1]) and (
+    row_count = 0
+    quote_count = 0
+    while (row_count < HEAD[0] if size < HEAD[2] else len(lines) < HEAD[1]) and (
         line := file.readline(LINE * CELL.most + 1)
     ):
         CELL.check(path, -(-len(line) // LINE))
         lines.append(line)
         size += len(line)
-        quotes += line.count('"')
-        rows += quotes % 2 == 0
+        quote_count += line.count('"')
+        row_count += quote_count % 2 == 0
     return lines
 
 
 def _too_long(table: Table, line: int) -> ConfigError:
-    way = "or remove cells beside the table" if table.part else "and put quotes around cells that hold the separator"
-    return ConfigError(f"{table.place}, line {line}: the row is longer than its header. Name every column, {way}.")
+    advice = "or remove cells beside the table" if table.part else "and put quotes around cells that hold the separator"
+    return ConfigError(f"{table.place}, line {line}: the row is longer than its header. Name every column, {advice}.")
 
 
 def _check_cells(table: Table, layout: Layout, file: IO[str]) -> None:
-    """Raise ConfigError for a cell beyond the limit, or one in which a stray quotation mark has caught whole rows."""
-    tight = re.compile(rf"{re.escape(layout.separator)}(?! )")  # In prose, a blank follows the separator.
-    needed = max(2, sum(map(bool, layout.names)) - 1)
+    """Raise ConfigError if a cell exceeds the length limit, or if a stray quotation mark has swallowed whole rows."""
+    unspaced_separator = re.compile(rf"{re.escape(layout.separator)}(?! )")  # In prose, a blank follows the separator.
+    min_separators = max(2, sum(map(bool, layout.names)) - 1)
     for start, end, cells in records_in(file, layout.separator):
-        if (longest := max(map(len, cells))) > CELL.most:
-            CELL.check(table.file, longest)
+        if (max_length := max(map(len, cells))) > CELL.most:
+            CELL.check(table.file, max_length)
         if start >= layout.start and end > start + 1 and not table.part and layout.separator != BLANKS:
             lines = [*filter(None, layout.separator.join(cells).split("\n"))]
-            if len(lines) > 1 and all(len(tight.findall(line)) >= needed for line in lines):
+            if len(lines) > 1 and all(len(unspaced_separator.findall(line)) >= min_separators for line in lines):
                 raise ConfigError(
                     f"{table.place}, line {start + 1}: a quotation mark opens a cell that takes in the rows up to line "
                     f"{end}. Remove it."
@@ -129,7 +141,7 @@ def _check_cells(table: Table, layout: Layout, file: IO[str]) -> None:
 
 
 class _Rest(io.TextIOBase):
-    """The rows of a file below a header of numbers, with one column more than any row should have."""
+    """A stream of a file's rows under a header of column numbers, which has one extra column to detect long rows."""
 
     def __init__(self, path: str, layout: Layout, file: IO[str]) -> None:
         header = layout.separator.join(f'"{column}"' for column in range(len(layout.names) + 1))
@@ -148,87 +160,88 @@ class _Rest(io.TextIOBase):
         """The length of the longest line, if it is beyond the limit of a cell."""
 
     def read(self, size: int | None = -1, /) -> str:
+        """Return the header first and then the next block of text, while counting lines and checking their length."""
         text = self._start or self._file.read(max(1, min(2**18, CELL.most)))
         self._start = ""
         if self._gap and not text.endswith("\n"):
-            ending = self._file.readline(LINE * CELL.most + 1)
-            self.longest = max(self.longest, len(text) - text.rfind("\n") + len(ending))
-            text += ending
+            rest_of_line = self._file.readline(LINE * CELL.most + 1)
+            self.longest = max(self.longest, len(text) - text.rfind("\n") + len(rest_of_line))
+            text += rest_of_line
         # Only a line that reaches beyond a block can be longer than the longest cell.
-        breaks = text.count("\n")
-        self.lines += breaks + bool(self._line and not text)
-        self.longest = max(self.longest, self._line + (text.find("\n") if breaks else len(text)))
-        self._line = len(text) - 1 - text.rfind("\n") if breaks or not text else self._line + len(text)
+        line_break_count = text.count("\n")
+        self.lines += line_break_count + bool(self._line and not text)
+        self.longest = max(self.longest, self._line + (text.find("\n") if line_break_count else len(text)))
+        self._line = len(text) - 1 - text.rfind("\n") if line_break_count or not text else self._line + len(text)
         CELL.check(self._path, -(-self.longest // LINE))
         return self._empty_gaps(text, self._gap) if self._gap else text
 
-    def _empty_gaps(self, lines: str, gap: re.Pattern[str]) -> str:
-        """Return whole lines with an empty cell for each bare NA, which pandas could not tell from a quoted one."""
-        pieces = gap.split(lines)
-        for index, piece in enumerate(pieces):
-            self._in_quotes ^= piece.count('"') % 2
-            pieces[index] += "NA" if self._in_quotes else '""'
-        return "".join(pieces)[:-2]
+    def _empty_gaps(self, lines: str, gap_pattern: re.Pattern[str]) -> str:
+        """Return whole lines with an empty cell for each unquoted NA, which pandas cannot distinguish from "NA"."""
+        segments = gap_pattern.split(lines)
+        for index, segment in enumerate(segments):
+            self._in_quotes ^= segment.count('"') % 2
+            segments[index] += "NA" if self._in_quotes else '""'
+        return "".join(segments)[:-2]
 
 
 class _Chunk(NamedTuple):
     columns: list[Any]
     lines: NDArray[np.int64]
 
-    def only(self, kept: Mask) -> _Chunk:
-        return self if kept.all() else _Chunk([column[kept] for column in self.columns], self.lines[kept])
+    def only(self, row_mask: Mask) -> _Chunk:
+        return self if row_mask.all() else _Chunk([column[row_mask] for column in self.columns], self.lines[row_mask])
 
 
 class _Body:
-    """One reading of the rows."""
+    """One pass of parsing over the rows of a file."""
 
-    def __init__(self, empty: Table, layout: Layout, how: Reading, late: set[int]) -> None:
-        self._empty = empty
+    def __init__(self, empty_table: Table, layout: Layout, options: Reading, late_text_columns: set[int]) -> None:
+        self._empty = empty_table
         self._layout = layout
-        self._how = how
+        self._how = options
         self._names = [*layout.names, ""]
-        self._dropped = {*(how.drop if layout.numbered else how.list_unused(layout.names))}
+        self._dropped = {*(options.drop if layout.numbered else options.list_unused(layout.names))}
         self._notes = list(layout.notes)
         counts = Counter(filter(self._keeps, layout.names))
-        if doubled := next((name for name, count in counts.items() if count > 1), ""):
-            raise ConfigError(f"{empty.place} has two columns with the name {shown(doubled)}. Rename one.")
-        named = how.as_text | {*filter(IDENTIFIER.fullmatch, layout.names if how.features else ())}
-        self._declared = late | {
+        if duplicate_name := next((name for name, count in counts.items() if count > 1), ""):
+            raise ConfigError(f"{empty_table.place} has two columns with the name {shown(duplicate_name)}. Rename one.")
+        text_names = options.as_text | {*filter(IDENTIFIER.fullmatch, layout.names if options.features else ())}
+        self._declared = late_text_columns | {
             column
             for column, kinds in enumerate(layout.kinds)
-            if layout.names[column] in named
+            if layout.names[column] in text_names
             or kinds & {Kind.PADDED, Kind.TRUTH}
             or (kinds & {Kind.EITHER, Kind.GAP_OR_NAME} and Kind.POINT not in kinds)
         }
         self.text = set(self._declared)
-        """columns that turn out to need their text"""
+        """The indices of the columns that turn out to need their text."""
         self._typed = set[int]()
         self.rows = 0
-        """so far, with the empty ones"""
+        """The number of rows parsed so far, including empty rows."""
 
-    def table(self, pandas: Any, rest: _Rest) -> Table | None:
-        """Return the table; None if it must be read again, with the columns in ``text`` as text."""
-        kept: list[_Chunk] = []
-        last: list[_Chunk] = []  # a footer may begin in the last chunk but one
-        for chunk in self._chunks(pandas, rest):
-            last.append(chunk)
-            if len(last) > 2:
-                kept.append(self._own(last.pop(0)))
-        if not last and (self._empty.is_sheet or self._how.share):
+    def table(self, pandas: Any, row_stream: _Rest) -> Table | None:
+        """Return the table, or None if it must be parsed again with the columns in ``self.text`` as text."""
+        chunks: list[_Chunk] = []
+        last_chunks: list[_Chunk] = []  # A footer may begin in the last chunk but one.
+        for chunk in self._chunks(pandas, row_stream):
+            last_chunks.append(chunk)
+            if len(last_chunks) > 2:
+                chunks.append(self._own(last_chunks.pop(0)))
+        if not last_chunks and (self._empty.is_sheet or self._how.share):
             raise ConfigError(f"{self._empty.place} has no rows.")
-        if not last:
+        if not last_chunks:
             return self._empty
         if not self._how.share:
-            self._remove_footer(last)
-        elif self._how.share[1] == 1 and self._looks_like_footer(last[-1]):
+            self._remove_footer(last_chunks)
+        elif self._how.share[1] == 1 and self._looks_like_footer(last_chunks[-1]):
             raise ValueError("only the other shares can tell whether the last row is a footer")
-        kept += map(self._own, last)
+        chunks += map(self._own, last_chunks)
         if self.text & self._typed:
             return None
         return self._empty._replace(
-            columns=self._join(kept),
+            columns=self._join(chunks),
             notes=tuple(dict.fromkeys(self._notes)),
-            lines=np.concatenate([chunk.lines for chunk in kept]),
+            lines=np.concatenate([chunk.lines for chunk in chunks]),
             dropped=tuple(name for name in self._names if name in self._dropped),
             numbered=self._layout.numbered,
             separator=self._layout.separator,
@@ -243,7 +256,7 @@ class _Body:
                 chunks.append(chunk.only(np.arange(len(chunk.lines)) < len(chunk.lines) - 1))
 
     def _join(self, chunks: Sequence[_Chunk]) -> dict[str, Any]:
-        """Return the kept columns, and take them out of the chunks so that the table is in memory once."""
+        """Return the kept columns, and remove them from the chunks so that the table is in memory only once."""
         columns = {}
         for index, name in enumerate(self._names):
             if self._keeps(name):
@@ -255,14 +268,14 @@ class _Body:
     def _keeps(self, name: str) -> bool:
         return bool(name) and name not in self._dropped
 
-    def _chunks(self, pandas: Any, rest: _Rest) -> Iterator[_Chunk]:
-        """Yield the rows that are not empty and do not repeat the header."""
-        dropped = {str(index): DROPPED for index, name in enumerate(self._names) if name in self._dropped}
+    def _chunks(self, pandas: Any, row_stream: _Rest) -> Iterator[_Chunk]:
+        """Yield chunks of the rows that are not empty and do not repeat the header."""
+        dropped_dtypes = {str(index): DROPPED for index, name in enumerate(self._names) if name in self._dropped}
         with pandas.read_csv(
-            rest,
+            row_stream,
             sep=r"\s+" if self._layout.separator == BLANKS else self._layout.separator,
             index_col=False,
-            dtype={str(column): object for column in self._declared} | dropped,
+            dtype={str(column): object for column in self._declared} | dropped_dtypes,
             keep_default_na=False,
             na_values=[""],
             skipinitialspace=True,
@@ -273,65 +286,76 @@ class _Body:
             for frame in frames:
                 columns = [self._column(index, series) for index, (_, series) in enumerate(frame.items())]
                 self.rows += len(frame)
-                kept = _find_filled_rows(columns) & ~self._repeat_header(columns)
-                if kept.any():
-                    yield _Chunk(columns, frame.index.to_numpy(np.int64) + self._layout.first).only(kept)
+                is_data_row = _find_filled_rows(columns) & ~self._repeat_header(columns)
+                if is_data_row.any():
+                    yield _Chunk(columns, frame.index.to_numpy(np.int64) + self._layout.first).only(is_data_row)
 
     def _repeat_header(self, columns: Sequence[Any]) -> Mask:
-        """Return which rows repeat the header, as they do where files were joined."""
+        """Return the mask of the rows that repeat the header, which occur where files were concatenated."""
         triples = zip(self._layout.header, self._names, columns, strict=False)
-        named = [(cell, column) for cell, name, column in triples if self._keeps(name)]
-        if len(named) < 2 or not all(isinstance(column, Text) and cell in column.values for cell, column in named):
+        header_columns = [(cell, column) for cell, name, column in triples if self._keeps(name)]
+        if len(header_columns) < 2 or not all(
+            isinstance(column, Text) and cell in column.values for cell, column in header_columns
+        ):
             return np.zeros(len(columns[0]), np.bool_)
         self._notes.append("rows that repeat the header are left out")
-        repeats: Mask = np.all([column.where(cell.__eq__) for cell, column in named], axis=0)
-        return repeats
+        is_header: Mask = np.all([column.where(cell.__eq__) for cell, column in header_columns], axis=0)
+        return is_header
 
     def _column(self, index: int, series: Any) -> Any:
+        """Return a chunk's column as numbers or as ``Text``, and record whether the column needs its text."""
         if self._names[index] in self._dropped:
             return series.to_numpy(DROPPED)
         if series.dtype.kind in "iuf":
             numbers = series.to_numpy()
-            known = numbers[~np.isnan(numbers)] if numbers.dtype.kind == "f" else numbers
-            if len(known):
+            valid_numbers = numbers[~np.isnan(numbers)] if numbers.dtype.kind == "f" else numbers
+            if len(valid_numbers):
                 self._typed.add(index)
-                if numbers.dtype.kind == "f" and not self._has_points(index, known):
+                if numbers.dtype.kind == "f" and not self._has_points(index, valid_numbers):
                     self.text.add(index)
             return numbers
         codes, uniques = series.factorize()
         values = uniques.tolist()
         self.text.add(index)
-        if not all(isinstance(value, str) for value in values):  # pandas has taken them for truth values
+        if not all(isinstance(value, str) for value in values):  # pandas has parsed them as Booleans.
             self._typed.add(index)
             values = [*map(str, values)]
         CELL.check(self._empty.file, max(map(len, values), default=0))
         return Text(["", *map(tidy, values)], codes + 1)
 
     def _has_points(self, index: int, numbers: NDArray[Any]) -> bool:
-        """Return whether the points in a column cannot divide thousands, and floats have lost no digit of it."""
+        """Return whether a column's points cannot be thousands separators, and its floats have lost no digits."""
         if index < len(self._layout.kinds) and Kind.POINT in self._layout.kinds[index]:
             return True
-        size = np.abs(numbers)
-        whole = size == np.rint(size)
-        proof = ~whole & ((size < 1) | (size > 1000))
-        return bool(proof.any() or (whole.all() and self._layout.separator == "," and not are_beyond_floats(size)))
+        magnitudes = np.abs(numbers)
+        is_integer = magnitudes == np.rint(magnitudes)
+        has_decimal_point = ~is_integer & ((magnitudes < 1) | (magnitudes > 1000))
+        return bool(
+            has_decimal_point.any()
+            or (is_integer.all() and self._layout.separator == "," and not are_beyond_floats(magnitudes))
+        )
 
     def _ends_in_footer(self, chunk: _Chunk) -> bool:
-        first = next(column for column in chunk.columns if _find_filled(column)[-1])
-        if not isinstance(first, Text) and first.dtype.kind == "S":
-            first = Text.of(first[first == first[-1]])
-        if not isinstance(first, Text) or np.count_nonzero(first.codes == first.codes[-1]) > 1:
+        """Return whether the last row of a chunk is a footer with a unique label, and add a note if it is."""
+        label_column = next(column for column in chunk.columns if _find_filled(column)[-1])
+        if not isinstance(label_column, Text) and label_column.dtype.kind == "S":
+            label_column = Text.of(label_column[label_column == label_column[-1]])
+        if not isinstance(label_column, Text) or np.count_nonzero(label_column.codes == label_column.codes[-1]) > 1:
             return False
         if is_no_data := self._looks_like_footer(chunk):
-            self._notes.append(f"row {chunk.lines[-1] + 1}, {shown(first.cell(-1))}, holds no data and is left out")
+            self._notes.append(
+                f"row {chunk.lines[-1] + 1}, {shown(label_column.cell(-1))}, holds no data and is left out"
+            )
         return is_no_data
 
     def _looks_like_footer(self, chunk: _Chunk) -> bool:
-        named = [one for name, one in zip(self._names, chunk.columns, strict=True) if name or _find_filled(one).any()]
-        return is_footer([tidy(Text.of(column[-1:]).cell(0)) for column in named])
+        used_columns = [
+            cells for name, cells in zip(self._names, chunk.columns, strict=True) if name or _find_filled(cells).any()
+        ]
+        return is_footer([tidy(Text.of(column[-1:]).cell(0)) for column in used_columns])
 
     def _own(self, chunk: _Chunk) -> _Chunk:
-        """Return the rows and columns that are kept; raise ConfigError for cells without a header."""
+        """Return the chunk with only the wanted tasks and columns; raise ConfigError for cells without a header."""
         self._check_unnamed(chunk)
         for index, name in enumerate(self._names):
             if not self._keeps(name):
@@ -343,14 +367,16 @@ class _Body:
 
     def _check_unnamed(self, chunk: _Chunk) -> None:
         """Raise ConfigError for cells without a header, unless they come first and number the rows."""
-        named = [index for index, name in enumerate(self._names) if name] or [0]
+        named_indices = [index for index, name in enumerate(self._names) if name] or [0]
         for index, column in enumerate(chunk.columns):
-            if self._names[index] or not (filled := _find_filled(column)).any():
+            if self._names[index] or not (is_filled := _find_filled(column)).any():
                 continue
-            if index > named[-1]:
-                row = int(chunk.lines[filled.argmax()]) - self._layout.first
+            if index > named_indices[-1]:
+                row = int(chunk.lines[is_filled.argmax()]) - self._layout.first
                 raise _too_long(self._empty, row + 1 + self._layout.start)
-            if index > named[0] or len(np.unique(column.codes if isinstance(column, Text) else column)) < len(column):
+            if index > named_indices[0] or len(np.unique(column.codes if isinstance(column, Text) else column)) < len(
+                column
+            ):
                 raise ConfigError(
                     f"{self._empty.place}: column {index + 1} has no name. Name it, or write frames with index=False."
                 )
@@ -358,16 +384,16 @@ class _Body:
 
 
 def _find_filled_rows(columns: Sequence[Any]) -> Mask:
-    """Return which rows have a cell."""
-    filled = np.zeros(len(columns[0]), np.bool_)
+    """Return the mask of the rows that have at least one non-empty cell."""
+    is_filled = np.zeros(len(columns[0]), np.bool_)
     for column in columns:
-        if not filled.all():
-            filled |= _find_filled(column)
-    return filled
+        if not is_filled.all():
+            is_filled |= _find_filled(column)
+    return is_filled
 
 
 def _find_filled(column: Any) -> Mask:
     if isinstance(column, Text):
         return column.where(bool)
-    filled: Mask = column != b"" if column.dtype.kind == "S" else column == column
-    return filled
+    is_filled: Mask = column != b"" if column.dtype.kind == "S" else column == column
+    return is_filled

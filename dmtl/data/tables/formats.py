@@ -1,4 +1,4 @@
-"""Which reader a file has, and which files a path stands for."""
+"""Choosing the reader for a file, and finding the files that a path stands for."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ from dmtl.data.tables.workbook import read_workbook
 __all__ = ["READERS", "count_divisible_bytes", "files_of", "names_data", "read", "read_task"]
 
 
-def _read_by_content(path: Path, how: Reading) -> list[Table]:
-    return (read_libsvm if is_libsvm(path) else read_delimited)(path, how)
+def _read_by_content(path: Path, options: Reading) -> list[Table]:
+    return (read_libsvm if is_libsvm(path) else read_delimited)(path, options)
 
 
 READERS: Mapping[str, Callable[[Path, Reading], list[Table]]] = MappingProxyType(
@@ -54,19 +54,25 @@ _ALLOWED = f"{', '.join(READERS)}; text also with .gz, .bz2 or .xz"
 
 
 def names_data(text: str) -> bool:
-    """Return whether a text is the path of a file or folder, perhaps with settings, and names no component or code."""
-    given = text.partition(",")[0]
-    path = Path(given).expanduser()
+    """Return whether a text is the path of a data file or folder, and not the name of a component or of code.
+
+    Settings may follow the path after a comma.
+    """
+    path_text = text.partition(",")[0]
+    path = Path(path_text).expanduser()
     try:
-        if given and path.exists():
+        if path_text and path.exists():
             return path.suffix != ".py"
-    except OSError:  # too long for a path
+    except OSError:  # The text is too long for a path.
         return False
-    return suffix(path) in READERS and path.name == path.name.strip() and ":" not in given
+    return suffix(path) in READERS and path.name == path.name.strip() and ":" not in path_text
 
 
 def read(path: Path, how: Reading) -> list[Table]:
-    """Return the tables of a file, with the rows that ``how.keep`` chooses; a task that it refuses may have none."""
+    """Return the tables of a file with the rows of the tasks that ``how.keep`` accepts.
+
+    A rejected task may have no table at all.
+    """
     tables = []
     for number, table in enumerate(_run_reader(path, how)):
         columns = {name: _convert_strings(path, column, how) for name, column in table.columns.items()}
@@ -81,168 +87,182 @@ def read(path: Path, how: Reading) -> list[Table]:
     return tables
 
 
-def _run_reader(path: Path, how: Reading) -> list[Table]:
-    """Return the tables as their reader gives them. Texts that are not in UTF-8 have the model's encoding."""
-    if how.model and how.task in how.model.codebooks:
-        how = how._replace(keep=None)  # The reader may see codes in place of the names of tasks.
+def _run_reader(path: Path, options: Reading) -> list[Table]:
+    """Return the tables as the file's reader gives them.
+
+    A file that is not in UTF-8 is retried in the model's encoding.
+    """
+    if options.model and options.task in options.model.codebooks:
+        options = options._replace(keep=None)  # The reader may see codes in place of the names of tasks.
     try:
-        return _choose_reader(path, how)(path, how)
+        return _choose_reader(path, options)(path, options)
     except EncodingError:
-        if how.other_encoding in ("", how.encoding):
+        if options.other_encoding in ("", options.encoding):
             raise
-        return _run_reader(path, how._replace(encoding=how.other_encoding))
+        return _run_reader(path, options._replace(encoding=options.other_encoding))
     except MemoryError as error:
         raise unreadable(repr(str(path)), error, "") from error
 
 
-def _convert_categories(table: Table, how: Reading) -> Table:
-    """Return a table with the columns as text that a setting declares so, although its format stores numbers."""
-    if how.features or table.unit == "array":
+def _convert_categories(table: Table, options: Reading) -> Table:
+    """Return the table with the columns that the setting ``text`` names as text, even if the format stores numbers."""
+    if options.features or table.unit == "array":
         return table
-    texts = {name: table.text(name) for name in how.text if name in table.columns}
+    texts = {name: table.text(name) for name in options.text if name in table.columns}
     return table._replace(columns={**table.columns, **texts})
 
 
-def _choose_reader(path: Path, how: Reading) -> Callable[[Path, Reading], list[Table]]:
+def _choose_reader(path: Path, options: Reading) -> Callable[[Path, Reading], list[Table]]:
     """Return the reader of a file or a folder; raise ConfigError if there is none, or if a file is beyond a limit."""
     if find_log(path):
         return read_logged
     if path.is_dir():
-        is_leaf = leaf_files(path) and not list_folder(path, how)[0]
+        is_leaf = leaf_files(path) and not list_folder(path, options)[0]
         return read_leaf if is_leaf else _read_parts
-    kind = ".parquet" if is_parquet(path) else suffix(path)
-    if kind not in READERS and kind[1:].strip("0123456789") not in ("", "t", "part"):  # a9a.t is libsvm
+    file_suffix = ".parquet" if is_parquet(path) else suffix(path)
+    if file_suffix not in READERS and file_suffix[1:].strip("0123456789") not in (
+        "",
+        "t",
+        "part",
+    ):  # A name such as a9a.t is libsvm.
         raise ConfigError(f"{str(path)!r} has an unknown suffix. Allowed: {_ALLOWED}. Save it as one of these.")
     check_file(path)
-    return how.rules.choose_reader(READERS.get(kind, _read_by_content))
+    return options.rules.choose_reader(READERS.get(file_suffix, _read_by_content))
 
 
-def _read_parts(folder: Path, how: Reading) -> list[Table]:
-    """Read the files of one table, with their partitions as columns; no partition of an unwanted task is opened."""
+def _read_parts(folder: Path, options: Reading) -> list[Table]:
+    """Read the part files of one table, with their partitions as columns, skipping partitions of unwanted tasks."""
     tables: list[Table] = []
-    parts = [part for part in list_folder(folder, how)[0] if part.path.stat().st_size]  # Spark writes empty parts.
+    parts = [part for part in list_folder(folder, options)[0] if part.path.stat().st_size]  # Spark writes empty parts.
     sizes = np.array([part.path.stat().st_size for part in parts])
-    shares = np.clip((np.outer(how.share or (0, 1), sizes.sum()) - sizes.cumsum() + sizes) / sizes, 0, 1).T.tolist()
+    shares = np.clip((np.outer(options.share or (0, 1), sizes.sum()) - sizes.cumsum() + sizes) / sizes, 0, 1).T.tolist()
     for number, (part, (start, end)) in enumerate(zip(parts, shares, strict=True), 1):
-        partition = dict(zip(how.spell_names(part.partition), part.partition.values(), strict=True))
-        if start == end or (how.keep and how.task in partition and not how.keep(partition[how.task])):
+        partition = dict(zip(options.spell_names(part.partition), part.partition.values(), strict=True))
+        if start == end or (options.keep and options.task in partition and not options.keep(partition[options.task])):
             continue
-        reader = _choose_reader(part.path, how)
+        reader = _choose_reader(part.path, options)
         if start and reader is not read_parquet:  # Such a part belongs to the share in which it begins.
             continue
-        for table in reader(part.path, how._replace(share=(start, end) if reader is read_parquet else None)):
-            rows = max((column.shape[0] for column in table.columns.values() if column.ndim), default=0)
-            columns = {name: Text.repeated(value, rows) for name, value in partition.items()} | {**table.columns}
-            if how.keep and partition and how.task not in columns:
+        for table in reader(part.path, options._replace(share=(start, end) if reader is read_parquet else None)):
+            row_count = max((column.shape[0] for column in table.columns.values() if column.ndim), default=0)
+            columns = {name: Text.repeated(value, row_count) for name, value in partition.items()} | {**table.columns}
+            if options.keep and partition and options.task not in columns:
                 raise ConfigError(
-                    f"{str(folder)!r} has no column {how.task!r}, and is partitioned by {shown(min(partition))}. "
+                    f"{str(folder)!r} has no column {options.task!r}, and is partitioned by {shown(min(partition))}. "
                     + advise("data.task", "NAME", "Name the column of tasks with {}.")
                 )
-            name = "" if part.is_part or how.task in columns else table.name or how.rules.clean(stem(part.path))
-            lines = np.arange(rows) if table.lines is None else table.lines
+            name = "" if part.is_part or options.task in columns else table.name or options.rules.clean(stem(part.path))
+            lines = np.arange(row_count) if table.lines is None else table.lines
             table = table._replace(columns=columns, name=name, number=number, lines=lines, parsed_rows=0)
-            tables.append(table.kept(how))
+            tables.append(table.kept(options))
     return tables
 
 
-def count_divisible_bytes(path: Path, how: Reading) -> int:
-    """Return the size of a table whose reader follows ``Reading.share``, and 0 for any other source."""
-    if how.former or how.task in how.drop or files_of(path, how)[0]:
+def count_divisible_bytes(path: Path, options: Reading) -> int:
+    """Return the size of a table that processes can read in shares (``Reading.share``), or 0 for any other source."""
+    if options.former or options.task in options.drop or files_of(path, options)[0]:
         return 0
     if path.is_dir():
-        parts = [] if find_log(path) else list_folder(path, how)[0]
-        is_by_task = any(how.task in how.spell_names(part.partition) for part in parts)
+        parts = [] if find_log(path) else list_folder(path, options)[0]
+        is_by_task = any(options.task in options.spell_names(part.partition) for part in parts)
         return 0 if is_by_task else sum(part.path.stat().st_size for part in parts)
-    reader = READERS.get(path.suffix.lower())  # The suffix of a packed file has none.
+    reader = READERS.get(path.suffix.lower())  # The suffix of a compressed file has no reader.
     is_divisible = reader in (read_delimited, read_parquet) or (reader is _read_by_content and not is_libsvm(path))
     return path.stat().st_size if is_divisible else 0
 
 
-def _convert_strings(path: Path, column: object, how: Reading) -> object:
+def _convert_strings(path: Path, column: object, options: Reading) -> object:
     """Return an array of strings as text, and anything else as it is."""
     if not (isinstance(column, np.ndarray) and column.ndim == 1 and column.dtype.kind in "SU"):
         return column
-    if column.dtype.kind == "S" and how.by_codes and how.other_encoding:
-        column = np.char.decode(column, choose_encoding(path, column.tolist(), how.other_encoding))
-    return Text.of(column).mapped(how.rules.clean)
+    if column.dtype.kind == "S" and options.by_codes and options.other_encoding:
+        column = np.char.decode(column, choose_encoding(path, column.tolist(), options.other_encoding))
+    return Text.of(column).mapped(options.rules.clean)
 
 
-def read_task(name: str, number: int, path: Path, how: Reading) -> Table:
-    """Return the one table of a file that is one task; raise ConfigError if it names several."""
-    table, *others = read(path, how._replace(keep=None, site=name))
-    if others and path.is_dir() and not table.name:  # the parts of a partitioned folder
-        table = concatenate_tables([table, *others])._replace(file=str(path), lines=None)
-    elif others:
+def read_task(name: str, number: int, path: Path, options: Reading) -> Table:
+    """Return the table of a file that holds a single task; raise ConfigError if the file has several tasks."""
+    table, *other_tables = read(path, options._replace(keep=None, site=name))
+    if other_tables and path.is_dir() and not table.name:  # These are the parts of a partitioned folder.
+        table = concatenate_tables([table, *other_tables])._replace(file=str(path), lines=None)
+    elif other_tables:
         alternative = advise("data.sheet", "NAME", ", or choose {}") if table.part.startswith("sheet") else ""
         raise ConfigError(
             f"{str(path)!r} has several tasks, and in a folder each file is one task. Give the file alone"
             + alternative
             + "."
         )
-    if how.task in table.columns and how.task not in how.drop and len(table.text(how.task).values) > 1:
+    if options.task in table.columns and options.task not in options.drop and len(table.text(options.task).values) > 1:
         raise ConfigError(
-            f"{table.at(how.task)}: in a folder each file is one task. Give the file alone"
-            + ("" if how.named_task else advise("data.named_task", "true", ", let the column name the tasks: {}"))
-            + advise("data.drop", (*how.drop, how.task), ", or {}")
+            f"{table.at(options.task)}: in a folder each file is one task. Give the file alone"
+            + ("" if options.named_task else advise("data.named_task", "true", ", let the column name the tasks: {}"))
+            + advise("data.drop", (*options.drop, options.task), ", or {}")
             + "."
         )
-    columns = {key: column for key, column in table.columns.items() if key != how.task}
-    dropped = (*table.dropped, how.task) if how.task in table.columns else table.dropped
-    return table._replace(columns=columns, name=name, number=number, dropped=dropped)
+    columns = {key: column for key, column in table.columns.items() if key != options.task}
+    dropped_columns = (*table.dropped, options.task) if options.task in table.columns else table.dropped
+    return table._replace(columns=columns, name=name, number=number, dropped=dropped_columns)
 
 
-def files_of(path: Path, how: Reading) -> tuple[dict[str, Path], list[str]]:
-    """Return the file of each task in a folder or pattern, none for a single source, and notes on other files."""
+def files_of(path: Path, options: Reading) -> tuple[dict[str, Path], list[str]]:
+    """Return the file of each task in a folder or a path pattern, and notes on ignored files.
+
+    The mapping is empty if the path is a single source that holds all tasks.
+    """
     notes = []
     if "{task}" in str(path):
-        named = _match_pattern(str(path))
+        task_files = _match_pattern(str(path))
     elif path.is_dir() and not find_log(path):
-        members, others = list_folder(path, how)
+        members, ignored_files = list_folder(path, options)
         if not members and leaf_files(path):
             return {}, []
-        if not members and (tables := [repr(str(other)) for other in others if find_log(other)]):
+        if not members and (
+            tables := [repr(str(ignored_file)) for ignored_file in ignored_files if find_log(ignored_file)]
+        ):
             raise explain_several_tables(path, tables)
-        if others:
-            listed = list_some([repr(str(file.relative_to(path))) for file in others], 5)
-            notes.append(f"other files of {str(path)!r} are not read: {listed}")
-        if members and _are_one_table(members, how):
+        if ignored_files:
+            listing = list_some([repr(str(file.relative_to(path))) for file in ignored_files], 5)
+            notes.append(f"other files of {str(path)!r} are not read: {listing}")
+        if members and _are_one_table(members, options):
             return {}, notes
-        if how.named_task:
-            notes.append(f"the tasks are the files of {str(path)!r}, and not the values of a column {how.task!r}")
-        named = [(str(file.relative_to(path).with_name(stem(file))), file) for file, _ in members]
+        if options.named_task:
+            notes.append(f"the tasks are the files of {str(path)!r}, and not the values of a column {options.task!r}")
+        task_files = [(str(file.relative_to(path).with_name(stem(file))), file) for file, _ in members]
     elif path.exists():
         return {}, []
     else:
         raise ConfigError(f"{str(path)!r} cannot be read: there is no file of that name. Give one of {_ALLOWED}.")
-    if not named:
+    if not task_files:
         raise ConfigError(f"{str(path)!r} has no files of {_ALLOWED}.")
-    files = {how.rules.clean(name): file for name, file in named}
-    if len(files) < len(named):
+    files = {options.rules.clean(name): file for name, file in task_files}
+    if len(files) < len(task_files):
         raise ConfigError(f"folder {str(path)!r} has two files that differ only in the suffix. Remove one.")
     return files, notes
 
 
-def _are_one_table(members: Sequence[Member], how: Reading) -> bool:
+def _are_one_table(members: Sequence[Member], options: Reading) -> bool:
     """Return whether the files of a folder are the parts of a table, or have a column that names their tasks."""
     if any(member.partition for member in members):
         return True
-    if how.task in how.drop or how.former:
+    if options.task in options.drop or options.former:
         return False
-    are_parts = all(member.is_part for member in members)
-    if not how.revised:  # Up to format 6, only Parquet had parts, and not if each held another single task.
-        if not (are_parts and all(is_parquet(path) for path, _ in members)):
+    has_only_parts = all(member.is_part for member in members)
+    if not options.revised:  # Up to format 6, only Parquet had parts, and not if each held another single task.
+        if not (has_only_parts and all(is_parquet(path) for path, _ in members)):
             return False
-        tables = [table for path, _ in members for table in read_parquet(path, how._replace(only=(how.task,)))]
-        tasks = [name for table in tables if how.task in table.columns for name in table.text(how.task).values]
+        tables = [table for path, _ in members for table in read_parquet(path, options._replace(only=(options.task,)))]
+        tasks = [name for table in tables if options.task in table.columns for name in table.text(options.task).values]
         return bool(tasks) and not len(members) == len(tasks) == len({*tasks})
-    if are_parts or not how.named_task or not all(os.access(path, os.R_OK) for path, _ in members):
-        return are_parts
-    first = next((path for path, _ in members if path.stat().st_size), members[0].path)
-    reader = _choose_reader(first, how)
+    if has_only_parts or not options.named_task or not all(os.access(path, os.R_OK) for path, _ in members):
+        return has_only_parts
+    first_file = next((path for path, _ in members if path.stat().st_size), members[0].path)
+    reader = _choose_reader(first_file, options)
     if reader in (read_parquet, read_delimited):
         with suppress(EncodingError):
-            return how.task in (list_parquet_columns if reader is read_parquet else list_text_columns)(first, how)
-    return any(how.task in table.columns for table in _run_reader(first, how))
+            return options.task in (list_parquet_columns if reader is read_parquet else list_text_columns)(
+                first_file, options
+            )
+    return any(options.task in table.columns for table in _run_reader(first_file, options))
 
 
 def _match_pattern(pattern: str) -> list[tuple[str, Path]]:
@@ -253,5 +273,5 @@ def _match_pattern(pattern: str) -> list[tuple[str, Path]]:
 
 
 def _is_visible(file: Path) -> bool:
-    """Return whether a file is none that systems and spreadsheets make for themselves."""
+    """Return whether a path is a regular file, and not a hidden or temporary file of a system or a spreadsheet."""
     return file.is_file() and not file.name.startswith((".", "~$"))

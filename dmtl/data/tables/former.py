@@ -1,4 +1,4 @@
-"""Tables as runs of formats 1 and 2 read them, so that these resume and predict: pandas guesses each file's types."""
+"""Reading tables as runs of formats 1 and 2 did, so that they still resume and predict. pandas guesses the types."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _THOUSANDS = re.compile(r"[+-]?\d{1,3}(,\d{3})+(\.\d+)?|[^,]*")
 
 
 class FormerRules(Rules):
-    """The rules of formats 1 and 2: names and cells are taken as they are spelt, and nothing doubtful is refused."""
+    """The rules of formats 1 and 2, which take names and cells literally and do not refuse suspicious cells."""
 
     has_schema = False
     doubts_cells = False
@@ -46,70 +46,72 @@ class FormerRules(Rules):
     def clean(self, text: str) -> str:
         return str(text)
 
-    def match_names(self, names: Collection[str], wanted: Iterable[str]) -> dict[str, str]:
+    def match_names(self, names: Collection[str], wanted_names: Iterable[str]) -> dict[str, str]:
         return {}
 
-    def choose_reader(self, usual: Callable[[Path, Reading], list[Table]]) -> Callable[[Path, Reading], list[Table]]:
-        return read_guessed if usual is read_delimited else usual
+    def choose_reader(
+        self, default_reader: Callable[[Path, Reading], list[Table]]
+    ) -> Callable[[Path, Reading], list[Table]]:
+        return read_guessed if default_reader is read_delimited else default_reader
 
-    def convert_types(self, tables: list[Table], how: Reading) -> list[Table]:
-        return with_guessed_types(tables, how)
+    def convert_types(self, tables: list[Table], options: Reading) -> list[Table]:
+        return with_guessed_types(tables, options)
 
     def prepare_categories(self, table: Table, name: str) -> Table:
         return table._replace(columns={name: guessed_text(table.columns[name])})
 
 
-def read_guessed(path: Path, how: Reading) -> list[Table]:
-    """Read a text file whose first line is its header and decides on the separator."""
+def read_guessed(path: Path, options: Reading) -> list[Table]:
+    """Read a text file whose first line is the header and determines the separator, and let pandas guess the types."""
     pandas = optional_module("file", "pandas", "pandas")
-    text = {how.task, how.group} - {""}
+    text_columns = {options.task, options.group} - {""}
 
-    def frame(decimal: str) -> Any:
-        with open_text(path, how.encoding) as file:
+    def read_frame(decimal: str) -> Any:
+        with open_text(path, options.encoding) as file:
             return pandas.read_csv(
                 file,
                 sep=separator,
                 decimal=decimal,
-                converters=dict.fromkeys(text, str.strip),
+                converters=dict.fromkeys(text_columns, str.strip),
                 keep_default_na=False,
-                na_values={name.strip(): NO_VALUE for name in names if name.strip() not in text},
+                na_values={name.strip(): NO_VALUE for name in names if name.strip() not in text_columns},
                 skipinitialspace=True,
                 low_memory=False,
             )
 
     def has_commas(series: Any) -> bool:
-        known = [] if series.dtype.kind in "biuf" else [*map(str, series.dropna())]
-        return bool(known) and all(map(_COMMA.fullmatch, known))
+        cells = [] if series.dtype.kind in "biuf" else [*map(str, series.dropna())]
+        return bool(cells) and all(map(_COMMA.fullmatch, cells))
 
     try:
-        with open_text(path, how.encoding) as file:
-            first = file.readline(2**24)
-            second = file.readline(2**24)
-        separator = max(",;\t|", key="".join(first.split('"')[::2]).count)
-        if separator not in first and 1 < len(first.split()) == len(second.split()):
+        with open_text(path, options.encoding) as file:
+            first_line = file.readline(2**24)
+            second_line = file.readline(2**24)
+        separator = max(",;\t|", key="".join(first_line.split('"')[::2]).count)
+        if separator not in first_line and 1 < len(first_line.split()) == len(second_line.split()):
             separator = r"\s+"
-        names = next(csv.reader([first], delimiter=separator), []) if len(separator) == 1 else first.split()
-        rows = frame(".")
-        if separator != "," and any(has_commas(rows[name]) for name in rows if name not in text):
-            rows = frame(",")
+        names = next(csv.reader([first_line], delimiter=separator), []) if len(separator) == 1 else first_line.split()
+        rows = read_frame(".")
+        if separator != "," and any(has_commas(rows[name]) for name in rows if name not in text_columns):
+            rows = read_frame(",")
         if not len(rows) or not isinstance(rows.index, pandas.RangeIndex):
             raise ValueError("it has no rows, or they are longer than its header")
     except (ValueError, csv.Error) as error:
         raise unreadable(repr(str(path)), error, "Write it again with a header and rows of equal length.") from error
-    return [frame_table(str(path), rows, how)]
+    return [frame_table(str(path), rows, options)]
 
 
-def with_guessed_types(tables: Sequence[Table], how: Reading) -> list[Table]:
-    """Return tables in which a column of text is numbers if it can be in all of them, and else text in all of them."""
+def with_guessed_types(tables: Sequence[Table], options: Reading) -> list[Table]:
+    """Return the tables with each text column converted to numbers if all tables allow it, and else to text in all."""
     columns = [dict(table.columns) for table in tables]
-    names = {name for one in columns for name, column in one.items() if isinstance(column, Text)}
-    for name in names - {how.task, how.group or "group", *how.names}:
-        _guess_type(name, [one for one in columns if name in one])
-    return [table._replace(columns=one) for table, one in zip(tables, columns, strict=True)]
+    names = {name for table_columns in columns for name, column in table_columns.items() if isinstance(column, Text)}
+    for name in names - {options.task, options.group or "group", *options.names}:
+        _guess_type(name, [table_columns for table_columns in columns if name in table_columns])
+    return [table._replace(columns=table_columns) for table, table_columns in zip(tables, columns, strict=True)]
 
 
 def guessed_text(column: Any) -> Text:
-    """Return a column of categories as text, in which 1.0 is not 1."""
+    """Return a categorical column as literal text, so that 1.0 and 1 stay different."""
     if isinstance(column, Text):
         return column
     return Text.of(column.astype(str)).mapped(lambda text: "" if text == "nan" else text)
@@ -117,16 +119,20 @@ def guessed_text(column: Any) -> Text:
 
 def _guess_type(name: str, tables: Sequence[dict[str, Any]]) -> None:
     """Replace a column by numbers in all tables, or else by text in all."""
-    texts = [one[name] if isinstance(one[name], Text) else Text.of(one[name].astype(str)) for one in tables]
+    texts = [
+        table_columns[name] if isinstance(table_columns[name], Text) else Text.of(table_columns[name].astype(str))
+        for table_columns in tables
+    ]
     try:
-        converted: list[Any] = [*map(_numbers, texts)]
+        new_columns: list[Any] = [*map(_numbers, texts)]
     except ValueError:
-        converted = texts
-    for columns, column in zip(tables, converted, strict=True):
+        new_columns = texts
+    for columns, column in zip(tables, new_columns, strict=True):
         columns[name] = column
 
 
 def _numbers(text: Text) -> Any:
+    """Return a text column as floats, with commas as thousands separators; raise ValueError if that is impossible."""
     if not all(map(_THOUSANDS.fullmatch, text.values)):
         raise ConfigError("a comma divides no thousands")
     return np.array([np.nan if value in NO_NUMBER else float(value.replace(",", "")) for value in text.values])[

@@ -1,4 +1,4 @@
-"""Tables whose columns have types of their own: those of pandas, polars and Arrow."""
+"""Converting the typed data frames of pandas, polars and Arrow into tables."""
 
 from __future__ import annotations
 
@@ -15,16 +15,19 @@ from dmtl.data.tables.table import Reading, Table, Text, are_beyond_floats, show
 __all__ = ["frame_table", "list_categorical", "to_pandas"]
 
 
-def frame_table(source: str, frame: Any, how: Reading) -> Table:
-    """Return the columns of a frame that are used; its index is one only if a setting or the run names it."""
+def frame_table(source: str, frame: Any, options: Reading) -> Table:
+    """Return a ``Table`` with the used columns of a data frame.
+
+    The frame's index becomes a column only if a setting or the stored run names it.
+    """
     frame = to_pandas(frame)
-    levels = [name for name in frame.index.names if name in how.known and name not in frame.columns]
-    frame = frame.reset_index(levels) if levels and how.rules.reads_frame_metadata else frame
-    names = how.spell_names(frame.columns)
-    unused = how.list_unused(names)
+    index_names = [name for name in frame.index.names if name in options.known and name not in frame.columns]
+    frame = frame.reset_index(index_names) if index_names and options.rules.reads_frame_metadata else frame
+    names = options.spell_names(frame.columns)
+    unused_names = options.list_unused(names)
     columns: dict[str, Any] = {}
     orders: dict[str, tuple[str, ...]] = {}
-    ordered: list[str] = []
+    ordered_columns: list[str] = []
     notes: list[str] = []
     has_text_target = False
     for name, (_, series) in zip(names, frame.items(), strict=True):
@@ -32,24 +35,30 @@ def frame_table(source: str, frame: Any, how: Reading) -> Table:
             notes.append("the first column has no name and numbers the rows: it is left out")
         elif name in columns:
             raise ConfigError(f"{source!r} has two columns with the name {shown(name)}. Rename one.")
-        elif name not in unused:
-            if hasattr(getattr(series.dtype, "pyarrow_dtype", None), "ordered"):  # A dictionary of Arrow.
+        elif name not in unused_names:
+            if hasattr(getattr(series.dtype, "pyarrow_dtype", None), "ordered"):  # This is an Arrow dictionary.
                 series = series.array.__arrow_array__().to_pandas()
-            columns[name] = _convert_column(source, name, series, how)
-            has_text_target |= name in how.targets and any(isinstance(cell, str) for cell in series.dropna().head(1))
+            columns[name] = _convert_column(source, name, series, options)
+            has_text_target |= name in options.targets and any(
+                isinstance(cell, str) for cell in series.dropna().head(1)
+            )
             if series.dtype.name == "category":
-                orders[name] = tuple(how.rules.clean(str(level)) for level in series.cat.categories)
-                ordered += [name] if series.cat.ordered else []
-    categorical = orders.keys() - {how.task, *how.targets, *how.row_values} if how.rules.reads_frame_metadata else ()
-    table = Table(source, "column", columns, notes=tuple(notes), dropped=unused, has_text_target=has_text_target)
-    return table._replace(categorical=tuple(sorted(categorical)), orders=orders, ordered=tuple(ordered))
+                orders[name] = tuple(options.rules.clean(str(level)) for level in series.cat.categories)
+                ordered_columns += [name] if series.cat.ordered else []
+    categorical_columns = (
+        orders.keys() - {options.task, *options.targets, *options.row_values}
+        if options.rules.reads_frame_metadata
+        else ()
+    )
+    table = Table(source, "column", columns, notes=tuple(notes), dropped=unused_names, has_text_target=has_text_target)
+    return table._replace(categorical=tuple(sorted(categorical_columns)), orders=orders, ordered=tuple(ordered_columns))
 
 
-def _convert_column(source: str, name: str, series: Any, how: Reading) -> Any:
+def _convert_column(source: str, name: str, series: Any, options: Reading) -> Any:
     """Return a column as numbers or dates if NumPy can hold it without loss, and otherwise as text."""
     kind = series.dtype.kind
     if kind in "biu" and series.hasnans:
-        is_logical = kind == "b" and how.formula and name not in how.targets
+        is_logical = kind == "b" and options.formula and name not in options.targets
         if not (is_logical or are_beyond_floats(series.dropna().to_numpy())):
             return series.to_numpy(np.float64, na_value=np.nan)
     elif kind in "biuf":
@@ -60,34 +69,36 @@ def _convert_column(source: str, name: str, series: Any, how: Reading) -> Any:
         return dates.tz_localize(None).to_numpy("datetime64[s]")
     elif series.dtype.name not in ("str", "string", "category"):
         cells = series.astype(object)
-        if not (how.features or how.is_exact(name)) and {dict, list, np.ndarray} & {*map(type, cells.dropna().head(1))}:
+        if not (options.features or options.is_exact(name)) and {dict, list, np.ndarray} & {
+            *map(type, cells.dropna().head(1))
+        }:
             raise ConfigError(
                 f"{source!r}, column {name!r} has several values in a cell. Give each its own column, or leave it out"
-                + advise("data.drop", (*how.drop, name), ": {}")
+                + advise("data.drop", (*options.drop, name), ": {}")
                 + "."
             )
-        if how.by_codes and any(isinstance(cell, bytes) for cell in cells.dropna().head(1)):
-            cells = cells.map(lambda cell: _decode(cell, how), na_action="ignore")
+        if options.by_codes and any(isinstance(cell, bytes) for cell in cells.dropna().head(1)):
+            cells = cells.map(lambda cell: _decode(cell, options), na_action="ignore")
         series = cells.map(str, na_action="ignore")
     codes, values = series.factorize()
     texts = [*map(str, values.tolist())]
     CELL.check(source, max(map(len, texts), default=0))
-    return Text(["", *map(how.rules.clean, texts)], codes + 1)
+    return Text(["", *map(options.rules.clean, texts)], codes + 1)
 
 
-def _decode(cell: Any, how: Reading) -> Any:
+def _decode(cell: Any, options: Reading) -> Any:
     """Return a cell as text if it holds bytes, as the strings of some writers of Parquet do."""
-    return cell.decode(how.other_encoding or "utf-8", "backslashreplace") if isinstance(cell, bytes) else cell
+    return cell.decode(options.other_encoding or "utf-8", "backslashreplace") if isinstance(cell, bytes) else cell
 
 
 def to_pandas(frame: Any) -> Any:
-    """Return a frame of polars or a table of Arrow as a frame of pandas, with its whole numbers and categories."""
+    """Return a polars frame or an Arrow table as a pandas frame, preserving its integers and categories."""
     if hasattr(frame, "iloc"):
         return frame
     pandas = optional_module("file", "pandas", "pandas")
     if hasattr(frame, "column_names"):
         return _convert_arrow(pandas, frame)
-    # The method of polars would need pyarrow, and turn whole numbers with a gap into floats.
+    # The method of polars would need pyarrow, and turn integers with a missing value into floats.
     return pandas.DataFrame({name: _convert_polars(pandas, frame[name]) for name in frame.columns})
 
 
@@ -105,15 +116,19 @@ def _convert_polars(pandas: Any, series: Any) -> Any:
 
 
 def _convert_arrow(pandas: Any, rows: Any) -> Any:
-    nullable = {"int64": pandas.Int64Dtype(), "uint64": pandas.UInt64Dtype()}
-    with_gaps = {column.type: nullable.get(str(column.type)) for column in rows.columns if column.null_count}
-    frame = rows.to_pandas(types_mapper=with_gaps.get if any(with_gaps.values()) else None, split_blocks=True)
+    nullable_dtypes = {"int64": pandas.Int64Dtype(), "uint64": pandas.UInt64Dtype()}
+    dtype_by_arrow_type = {
+        column.type: nullable_dtypes.get(str(column.type)) for column in rows.columns if column.null_count
+    }
+    frame = rows.to_pandas(
+        types_mapper=dtype_by_arrow_type.get if any(dtype_by_arrow_type.values()) else None, split_blocks=True
+    )
     for name in {*list_categorical(rows.schema)}.intersection(frame.columns):
         series = frame[name]
-        of_polars = {key.rstrip(b"2"): value for key, value in (rows.schema.field(name).metadata or {}).items()}
-        if levels := of_polars.get(b"_PL_ENUM_VALUES"):
+        polars_metadata = {key.rstrip(b"2"): value for key, value in (rows.schema.field(name).metadata or {}).items()}
+        if levels := polars_metadata.get(b"_PL_ENUM_VALUES"):
             frame[name] = series.cat.set_categories(_split_levels(levels), ordered=True)
-        elif b"_PL_CATEGORICAL" in of_polars:  # Its dictionary is in the order of the rows.
+        elif b"_PL_CATEGORICAL" in polars_metadata:  # Its dictionary is in the order of the rows.
             frame[name] = series.cat.reorder_categories(sorted(series.cat.categories))
         elif series.dtype.kind in "iuf" and (series.dropna() % 1 == 0).all():  # Parquet stores these as plain numbers.
             frame[name] = series.convert_dtypes().astype("string").astype("category")
@@ -131,7 +146,7 @@ def _split_levels(text: bytes) -> list[str]:
 
 
 def list_categorical(schema: Any) -> list[str]:
-    """Return the columns of a schema of Arrow that were written as categories."""
-    of_pandas = (schema.pandas_metadata or {}).get("columns", ())
-    names = [column["name"] for column in of_pandas if column.get("pandas_type") == "categorical"]
+    """Return the names of the columns of an Arrow schema that were written as categorical."""
+    pandas_columns = (schema.pandas_metadata or {}).get("columns", ())
+    names = [column["name"] for column in pandas_columns if column.get("pandas_type") == "categorical"]
     return [field.name for field in schema if field.name in names or hasattr(field.type, "ordered")]

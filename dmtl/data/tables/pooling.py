@@ -1,4 +1,4 @@
-"""From the tables of a process to its pool: each row with its features, target, task and group."""
+"""Building the pool of a process from its tables, with the features, target, task and group of each row."""
 
 from __future__ import annotations
 
@@ -38,149 +38,172 @@ from dmtl.data.tables.targets import Asked, Targets, describe_classes, targets
 __all__ = ["names_in", "pooled", "undivided"]
 
 
-def pooled(sources: Sources, how: Reading, asked: Asked, least: int = 1, tasks: Sequence[str] = ()) -> Pool:
-    """Return the pool of this process, with its tasks in natural order. All ranks call it.
+def pooled(
+    sources: Sources, options: Reading, target_options: Asked, min_rows: int = 1, tasks: Sequence[str] = ()
+) -> Pool:
+    """Return the pool of this process, with its tasks in natural order. All ranks must call this function.
 
-    ``tasks`` are the names in the task column of all ranks, where this process has only some.
+    Tasks with fewer than ``min_rows`` rows are left out. If this process has only some of the tasks, ``tasks`` holds
+    the names in the task column of all ranks.
     """
-    asked = _follow_formula(asked, how)
-    agreement, how = _read_tables(sources, how, asked)
+    target_options = _follow_formula(target_options, options)
+    agreement, options = _read_tables(sources, options, target_options)
     schema, tables, _, notes, *_ = agreement
     quoting_notes: list[str] = []
-    x, y = _read_rows(sources, agreement, how, asked, quoting_notes)
+    x, y = _read_rows(sources, agreement, options, target_options, quoting_notes)
     if y.classes and any(table.has_text_target for table in tables):
         schema = msgspec.structs.replace(schema, has_text_classes=True)
-    if not how.stored:
-        notes += describe_labels(schema, agreement.labelled, bool(y.classes), how)
-        schema, classes = name_classes(schema, how.targets, y.classes)
+    if not options.stored:
+        notes += describe_labels(schema, agreement.labelled, bool(y.classes), options)
+        schema, classes = name_classes(schema, options.targets, y.classes)
         if classes != y.classes:
-            y = y._replace(classes=classes, notes=[*y.notes[:-1], describe_classes(how, classes, len(classes))])
-    task_column = Text.joined([_tasks(table, how) for table in tables])
-    notes += _check_task_names(tables, tasks or task_column.values, how)
+            y = y._replace(classes=classes, notes=[*y.notes[:-1], describe_classes(options, classes, len(classes))])
+    task_column = Text.joined([_tasks(table, options) for table in tables])
+    notes += _check_task_names(tables, tasks or task_column.values, options)
 
-    values, row_tasks = _stack_targets(y, task_column, how.targets)
-    kept = _choose_rows(values, row_tasks, least, tables[0].place, notes)
-    rows = np.tile(np.arange(len(task_column)), len(how.targets))[kept]
-    with_tasks = [table for table in tables if how.task in table.columns]
-    order = _order(tables, how.task, task_column, True) if asked.by_type else make_task_order(with_tasks, how.task)
-    labels, task_numbers = _number_names(row_tasks[kept], order)
+    values, row_tasks = _stack_targets(y, task_column, options.targets)
+    is_kept = _choose_rows(values, row_tasks, min_rows, tables[0].place, notes)
+    rows = np.tile(np.arange(len(task_column)), len(options.targets))[is_kept]
+    tables_with_task_column = [table for table in tables if options.task in table.columns]
+    sort_key = (
+        _order(tables, options.task, task_column, True)
+        if target_options.by_type
+        else make_task_order(tables_with_task_column, options.task)
+    )
+    labels, task_numbers = _number_names(row_tasks[is_kept], sort_key)
     public_notes, private_notes = _divide_notes(sources.gate, tables, quoting_notes)
     pool = Pool(
-        x if len(how.targets) == 1 and kept.all() else x[rows],
-        values[kept],
+        x if len(options.targets) == 1 and is_kept.all() else x[rows],
+        values[is_kept],
         task_numbers,
-        _groups(tables, schema.group, task_column, asked.by_type)[rows],
+        _groups(tables, schema.group, task_column, target_options.by_type)[rows],
         len(y.classes),
         labels=labels,
-        features=feature_names(tables[0], schema, how),
+        features=feature_names(tables[0], schema, options),
         kinds=y.classes,
         notes=(*notes, *public_notes, *y.notes),
-        schema=schema if how.rules.has_schema else None,
-        missing=how.missing,
+        schema=schema if options.rules.has_schema else None,
+        missing=options.missing,
         min_count=sources.gate.min_count,
         private_notes=tuple(private_notes),
         column_notes=(*agreement.column_notes, *y.notes[-1:]),
         deciding_tasks=_count_deciding_tasks(agreement, y, x.shape[1]),
-        **{name: column[rows] for name, column in _read_marked_columns(tables, schema, how, y).items()},
+        **{name: column[rows] for name, column in _read_marked_columns(tables, schema, options, y).items()},
     )
     if y.are_shares:
-        trials = np.concatenate([as_numbers(table, how.trials, how) for table in tables])[rows] if how.trials else 1.0
+        trials = (
+            np.concatenate([as_numbers(table, options.trials, options) for table in tables])[rows]
+            if options.trials
+            else 1.0
+        )
         pool = split_outcomes(pool, trials)
-    return replace(pool, labels=(), undivided=undivided(tables[0], how)) if labels == ("",) else pool
+    return replace(pool, labels=(), undivided=undivided(tables[0], options)) if labels == ("",) else pool
 
 
-def _follow_formula(asked: Asked, how: Reading) -> Asked:
-    """Return what is asked of the targets, where the settings leave their kind open and a formula does not."""
-    if not how.formula or asked.numbers or asked.named:
-        return asked
-    if how.formula.response.is_factor:
-        return asked._replace(kind="classes")
-    return asked._replace(kind="numbers") if how.implies_counts else asked
+def _follow_formula(target_options: Asked, options: Reading) -> Asked:
+    """Return the target options with the kind that the formula implies, if the settings leave the kind open."""
+    if not options.formula or target_options.numbers or target_options.named:
+        return target_options
+    if options.formula.response.is_factor:
+        return target_options._replace(kind="classes")
+    return target_options._replace(kind="numbers") if options.implies_counts else target_options
 
 
-def _count_deciding_tasks(agreement: Agreed, y: Targets, features: int) -> tuple[int, ...]:
-    """Return ``Pool.deciding_tasks``. A further class leaves the meaning of the others' effects as it is."""
+def _count_deciding_tasks(agreement: Agreed, y: Targets, feature_count: int) -> tuple[int, ...]:
+    """Return, for the intercept and each feature, the fewest tasks that can change the meaning of its effect.
+
+    Outlying tasks do not count for classes, since a further class leaves the meaning of the other classes' effects
+    unchanged.
+    """
     if y.classes or not agreement.odd_tasks:
         return agreement.deciding_tasks
-    counts = agreement.deciding_tasks or (0,) * (1 + features)
+    counts = agreement.deciding_tasks or (0,) * (1 + feature_count)
     return tuple(min(count or agreement.odd_tasks, agreement.odd_tasks) for count in counts)
 
 
 def _stack_targets(y: Targets, tasks: Text, names: Sequence[str]) -> tuple[Vec, Text]:
-    """Return target and task of each row of the pool, which has the rows of the tables once for each target."""
+    """Return the target and the task of each row of the pool, which repeats the tables' rows once for each target."""
     values = np.concatenate([columns[index] for index in range(len(names)) for columns in y.y])
     return values, tasks if len(names) == 1 else Text.joined([tasks.with_suffix(name) for name in names])
 
 
-def _divide_notes(gate: Gate, tables: Sequence[Table], quoting: list[str]) -> tuple[list[str], list[str]]:
-    """Return those of the notes that quote cells which all may read, and those which stay at their site."""
+def _divide_notes(gate: Gate, tables: Sequence[Table], quoting_notes: list[str]) -> tuple[list[str], list[str]]:
+    """Split the notes that quote cells into the public notes and the notes that must stay at their site."""
     if not gate.active:
-        return quoting, []
-    of_readers = [f"{table.place}: {note}" for table in tables for note in table.notes if note != gate.redact(note)]
-    return [], [*of_readers, *quoting]
+        return quoting_notes, []
+    reader_notes = [f"{table.place}: {note}" for table in tables for note in table.notes if note != gate.redact(note)]
+    return [], [*reader_notes, *quoting_notes]
 
 
-def _read_tables(sources: Sources, how: Reading, asked: Asked) -> tuple[Agreed, Reading]:
-    """Return the tables with their schema, and the settings with a target for each column of an array of targets."""
-    given_targets = how.targets
+def _read_tables(sources: Sources, options: Reading, target_options: Asked) -> tuple[Agreed, Reading]:
+    """Return the tables with their agreed schema, and options with one target for each column of a target matrix."""
+    original_targets = options.targets
     row_notes: list[str] = []
 
-    def read(settings: Reading) -> list[Table]:
-        as_given = settings._replace(targets=given_targets)
-        tables = [_check_table(select_columns(table, as_given), as_given) for table in sources.read(as_given)]
-        columns = tuple(part for name in given_targets for part in _target_names(tables[0], name))
-        tables, row_notes[:] = drop_uncounted_rows(sources, tables, settings._replace(targets=columns))
-        return settings.rules.convert_types(tables, settings)
+    def read_checked_tables(read_options: Reading) -> list[Table]:
+        original_options = read_options._replace(targets=original_targets)
+        tables = [
+            _check_table(select_columns(table, original_options), original_options)
+            for table in sources.read(original_options)
+        ]
+        columns = tuple(part for name in original_targets for part in _target_names(tables[0], name))
+        tables, row_notes[:] = drop_uncounted_rows(sources, tables, read_options._replace(targets=columns))
+        return read_options.rules.convert_types(tables, read_options)
 
-    tables = read(how)
-    how = how._replace(targets=tuple(part for name in given_targets for part in _target_names(tables[0], name)))
-    if how.stored and (tables[0].unit == "array") != bool(how.stored.width):
-        how = how._replace(stored=None)  # the features of an array have no names to match
-    agreement = agreed(sources, tables, how, read)
+    tables = read_checked_tables(options)
+    options = options._replace(
+        targets=tuple(part for name in original_targets for part in _target_names(tables[0], name))
+    )
+    if options.stored and (tables[0].unit == "array") != bool(options.stored.width):
+        options = options._replace(stored=None)  # The features of an array have no names to match.
+    agreement = agreed(sources, tables, options, read_checked_tables)
     agreement = agreement._replace(notes=[*row_notes, *agreement.notes])
-    if not how.stored:
-        count_sites = count_sites_later(sources, agreement.tables, how) if how.outvote else lambda: 0
-        if how.outvote and not (asked.numbers or asked.named):
-            agreement = keep_two_classes(sources, agreement, how, count_sites)
-        agreement = order_levels(sources, agreement, how, count_sites() >= FEWEST_SITES, lost_rows=bool(row_notes))
+    if not options.stored:
+        count_sites = count_sites_later(sources, agreement.tables, options) if options.outvote else lambda: 0
+        if options.outvote and not (target_options.numbers or target_options.named):
+            agreement = keep_two_classes(sources, agreement, options, count_sites)
+        agreement = order_levels(sources, agreement, options, count_sites() >= FEWEST_SITES, lost_rows=bool(row_notes))
         agreement = agreement._replace(schema=name_categories(agreement.schema))
-    return apply_formula(sources, agreement, how) if how.formula else (agreement, how)
+    return apply_formula(sources, agreement, options) if options.formula else (agreement, options)
 
 
 def _read_rows(
-    sources: Sources, agreement: Agreed, how: Reading, asked: Asked, notes: list[str]
+    sources: Sources, agreement: Agreed, options: Reading, target_options: Asked, notes: list[str]
 ) -> tuple[Mat, Targets]:
-    """Return the features of all tables, one below the other, and their targets."""
-    blocks = [features(table, agreement.schema, how, notes) for table in agreement.tables]
-    read_targets = read_shares if has_totals(sources, agreement, how, asked) else targets
-    y = read_targets(sources, agreement, how, asked)
-    y = order_classes(sources, agreement, how, apply_offset(agreement, how, y) if how.formula else y)
-    if how.rules.doubts_cells and agreement.schema.columns and not (y.classes or agreement.schema.categories):
+    """Return the vertically stacked features of all tables, and their targets."""
+    blocks = [features(table, agreement.schema, options, notes) for table in agreement.tables]
+    read_targets = read_shares if has_totals(sources, agreement, options, target_options) else targets
+    y = read_targets(sources, agreement, options, target_options)
+    y = order_classes(sources, agreement, options, apply_offset(agreement, options, y) if options.formula else y)
+    if options.rules.doubts_cells and agreement.schema.columns and not (y.classes or agreement.schema.categories):
         for table, block, columns in zip(agreement.tables, blocks, y.y, strict=True):
-            if how.task not in table.columns:
+            if options.task not in table.columns:
                 _check_sums(table, block, columns[0])
     return blocks[0] if len(blocks) == 1 else stacked(blocks), y
 
 
-def _read_marked_columns(tables: Sequence[Table], schema: Schema, how: Reading, y: Targets) -> dict[str, Any]:
+def _read_marked_columns(tables: Sequence[Table], schema: Schema, options: Reading, y: Targets) -> dict[str, Any]:
     """Return the fields ``test``, ``weights`` and ``exposure`` of a pool, as far as the tables have them."""
     columns: dict[str, Any] = {}
     if schema.test:
         columns["test"] = np.concatenate([_test(table, schema.test) for table in tables])
-    for field, name, read in (("weights", how.row_weights, read_weights), ("exposure", how.exposure, read_exposure)):
+    for field, name, read in (
+        ("weights", options.row_weights, read_weights),
+        ("exposure", options.exposure, read_exposure),
+    ):
         if name:
             has_target = [np.logical_or.reduce(~np.isnan(parts)) for parts in y.y]
             pairs = zip(tables, has_target, strict=True)
-            columns[field] = np.concatenate([read(table, name, how, needed) for table, needed in pairs])
+            columns[field] = np.concatenate([read(table, name, options, needed) for table, needed in pairs])
     return columns
 
 
-def _check_task_names(tables: Sequence[Table], names: Sequence[str], how: Reading) -> list[str]:
-    """Return notes on names that may be no tasks; raise ConfigError if two names differ only in their spelling."""
+def _check_task_names(tables: Sequence[Table], names: Sequence[str], options: Reading) -> list[str]:
+    """Return notes on suspicious task names; raise ConfigError if two names differ only in their spelling."""
     if len({*map(task_key, names)}) < len(names):
         for table in tables:
-            if how.task in table.columns:
-                check_distinct(table, how.task, table.text(how.task), names, how, task_key)
+            if options.task in table.columns:
+                check_distinct(table, options.task, table.text(options.task), names, options, task_key)
     notes = []
     if totals := [name for name in names if folded(name.rpartition(" ")[2]) in TOTALS]:
         notes.append(f"{shown(totals[0])} is read as a task; remove its rows if they sum up others")
@@ -189,49 +212,58 @@ def _check_task_names(tables: Sequence[Table], names: Sequence[str], how: Readin
     return notes
 
 
-def _choose_rows(y: Vec, tasks: Text, least: int, source: str, notes: list[str]) -> Mask:
-    """Return which rows have a target and a task with ``least`` such rows; add to ``notes`` what is left out."""
-    kept: Mask = ~np.isnan(y)
-    if not kept.any():
+def _choose_rows(y: Vec, tasks: Text, min_rows: int, source: str, notes: list[str]) -> Mask:
+    """Return the mask of the rows that have a target and whose task has at least ``min_rows`` such rows.
+
+    A note on the omitted tasks is added to ``notes``.
+    """
+    is_kept: Mask = ~np.isnan(y)
+    if not is_kept.any():
         raise TableError(f"{source} has no rows with a target.")
-    if least <= 1:
-        return kept
-    counts = np.bincount(tasks.codes[kept], minlength=len(tasks.values))
-    if counts.max() < least:
-        raise TableError(f"{source}: no task has {least} rows. Lower least.")
-    if small := counts[(counts > 0) & (counts < least)].tolist():
+    if min_rows <= 1:
+        return is_kept
+    counts = np.bincount(tasks.codes[is_kept], minlength=len(tasks.values))
+    if counts.max() < min_rows:
+        raise TableError(f"{source}: no task has {min_rows} rows. Lower least.")
+    if small_task_sizes := counts[(counts > 0) & (counts < min_rows)].tolist():
         notes.append(
-            f"{len(small)} of {np.count_nonzero(counts)} tasks have fewer than {least} rows and are left out, with "
-            f"{sum(small)} rows"
+            f"{len(small_task_sizes)} of {np.count_nonzero(counts)} tasks have fewer than {min_rows} rows and are left "
+            f"out, with {sum(small_task_sizes)} rows"
         )
-    kept &= (counts >= least)[tasks.codes]
-    return kept
+    is_kept &= (counts >= min_rows)[tasks.codes]
+    return is_kept
 
 
-def _check_table(table: Table, how: Reading) -> Table:
-    """Return a table with each target as a column; raise ConfigError if a named one is missing or has other rows."""
-    array = feature_array(table, how) if table.unit == "array" else ""
-    _check_named_columns(table, how)
-    used = {how.task, how.group or "group", how.test or "test", *how.targets, *how.row_values}
-    count = table.columns[array or how.targets[0]].shape[0]
+def _check_table(table: Table, options: Reading) -> Table:
+    """Return the table with each target as a column; raise ConfigError if a column is missing or of wrong length."""
+    array_name = feature_array(table, options) if table.unit == "array" else ""
+    _check_named_columns(table, options)
+    used_columns = {
+        options.task,
+        options.group or "group",
+        options.test or "test",
+        *options.targets,
+        *options.row_values,
+    }
+    row_count = table.columns[array_name or options.targets[0]].shape[0]
     for name, column in table.columns.items():
-        if (name in used or not array) and column.shape[:1] != (count,):
+        if (name in used_columns or not array_name) and column.shape[:1] != (row_count,):
             rows = column.shape[0] if column.ndim else "no"
-            raise TableError(f"{table.at(name)} has {rows} rows and the features have {count}.")
-    if not count and table.lines is None:
+            raise TableError(f"{table.at(name)} has {rows} rows and the features have {row_count}.")
+    if not row_count and table.lines is None:
         raise TableError(f"{table.place} has no rows.")
-    return _unstack_targets(table, how.targets) if array else table
+    return _unstack_targets(table, options.targets) if array_name else table
 
 
-def _check_named_columns(table: Table, how: Reading) -> None:
-    for name in how.targets:
+def _check_named_columns(table: Table, options: Reading) -> None:
+    for name in options.targets:
         if name not in table.columns:
             table.get(name, "target", advise_target(table))
-    if how.task not in ("task", NONE) and not table.name:
-        table.get(how.task, "task")
+    if options.task not in ("task", NONE) and not table.name:
+        table.get(options.task, "task")
     for role in ("group", "test", "row_weights", "exposure", "trials"):
-        if getattr(how, role) not in ("", NONE):
-            table.get(getattr(how, role), role)
+        if getattr(options, role) not in ("", NONE):
+            table.get(getattr(options, role), role)
 
 
 def _unstack_targets(table: Table, names: Sequence[str]) -> Table:
@@ -248,12 +280,13 @@ def _unstack_targets(table: Table, names: Sequence[str]) -> Table:
 
 
 def _check_sums(table: Table, x: Mat, y: Vec) -> None:
-    """Raise ConfigError if the last row has no label and yet holds the total of every column."""
+    """Raise ConfigError if the last row holds the total of every column, although no label marks it as a total."""
     if len(y) > 4 and y[-1] and np.isclose(y[-1], np.nansum(y[:-1])) and np.allclose(x[-1], np.nansum(x[:-1], axis=0)):
         raise TableError(f"{table.row(len(y) - 1)} is the sum of the rows above. Remove it; if it is data, move it up.")
 
 
 def _target_names(table: Table, name: str) -> list[str]:
+    """Return the name of a target, or the names of the columns into which a target matrix was split."""
     return [name] if name in table.columns else [part for part in table.columns if part.startswith(f"{name}[:, ")]
 
 
@@ -265,64 +298,76 @@ def names_in(table: Table, name: str) -> Text:
     return column
 
 
-def _tasks(table: Table, how: Reading) -> Text:
-    if how.task in table.columns:
-        column = names_in(table, how.task)
-        given = table.columns[how.task]
-        is_float = not isinstance(given, Text) and given.dtype.kind == "f"
-        if is_float and how.revised and not how.is_exact(how.task) and are_beyond_floats(given):
+def _tasks(table: Table, options: Reading) -> Text:
+    """Return the task of each row; raise ConfigError for empty names, spreadsheet errors or rounded identifiers."""
+    if options.task in table.columns:
+        column = names_in(table, options.task)
+        raw_column = table.columns[options.task]
+        is_float = not isinstance(raw_column, Text) and raw_column.dtype.kind == "f"
+        if is_float and options.revised and not options.is_exact(options.task) and are_beyond_floats(raw_column):
             raise TableError(
-                f"{table.at(how.task)} holds floats that have lost their last digits, so tasks may have merged. Read "
-                "the identifiers as text or as whole numbers"
-                + advise("data.text", (*how.text, how.task), ", or accept them with {}")
+                f"{table.at(options.task)} holds floats that have lost their last digits, so tasks may have merged. "
+                "Read the identifiers as text or as whole numbers"
+                + advise("data.text", (*options.text, options.task), ", or accept them with {}")
                 + "."
             )
-        if not how.is_exact(how.task) and (failed := column.of_kind(Kind.ERROR)):
-            row = int(column.where(failed[0].__eq__).argmax())
-            raise TableError(f"{table.at(how.task, row)} is {shown(failed[0])}, which names no task. Correct it.")
+        if not options.is_exact(options.task) and (error_cells := column.of_kind(Kind.ERROR)):
+            row = int(column.where(error_cells[0].__eq__).argmax())
+            raise TableError(
+                f"{table.at(options.task, row)} is {shown(error_cells[0])}, which names no task. Correct it."
+            )
         return column
-    return Text.repeated(table.name, len(table.columns[how.targets[0]]))
+    return Text.repeated(table.name, len(table.columns[options.targets[0]]))
 
 
 def _order(tables: Sequence[Table], name: str, column: Text, by_type: bool) -> Callable[[str], Any]:
     """Return the key that sorts the names in a column."""
     if not by_type:
         return name_order
-    given = tables[0].columns.get(name)
-    if given is None or (tables[0].unit == "array" and isinstance(given, Text)):
+    raw_column = tables[0].columns.get(name)
+    if raw_column is None or (tables[0].unit == "array" and isinstance(raw_column, Text)):
         return str
-    whole = np.isin(column.kinds(), (Kind.WHOLE, Kind.PADDED, Kind.NUMBER)).all()
-    return float if whole or not isinstance(given, Text) else str
+    is_numeric = np.isin(column.kinds(), (Kind.WHOLE, Kind.PADDED, Kind.NUMBER)).all()
+    return float if is_numeric or not isinstance(raw_column, Text) else str
 
 
 def _number_names(column: Text, key: Callable[[str], Any]) -> tuple[tuple[str, ...], NDArray[np.int64]]:
-    """Return the different names in the order of ``key``, and the number of each row's among them."""
+    """Return the distinct names sorted by ``key``, and the index of each row's name among them."""
     names = sorted(sorted(column.values), key=key)
-    number = {name: index for index, name in enumerate(names)}
-    return tuple(names), np.array([number[value] for value in column.values], np.int64)[column.codes]
+    index_by_name = {name: index for index, name in enumerate(names)}
+    return tuple(names), np.array([index_by_name[value] for value in column.values], np.int64)[column.codes]
 
 
 def _groups(tables: Sequence[Table], name: str, tasks: Text, by_type: bool) -> NDArray[np.int64]:
-    """Return the group of each row; tables that are tasks have none in common."""
+    """Return the group number of each row. Tables that are separate tasks have no group in common."""
     if not name:
         return np.arange(len(tasks))
     column = Text.joined([names_in(table, name) for table in tables])
-    own = _number_names(column, _order(tables, name, column, by_type))[1]
+    group_numbers = _number_names(column, _order(tables, name, column, by_type))[1]
     if not tables[0].name:
-        return own
-    return _number_names(tasks, str if by_type else name_order)[1] * (int(own.max()) + 1) + own
+        return group_numbers
+    return _number_names(tasks, str if by_type else name_order)[1] * (int(group_numbers.max()) + 1) + group_numbers
 
 
 def _test(table: Table, name: str) -> Mask:
-    """Return which rows are for testing."""
+    """Return the mask of the test rows; raise ConfigError if a cell is not 0, 1, true or false."""
     column = table.text(name)
-    truths = {"0": False, "0.0": False, "0,0": False, "false": False, "1": True, "1.0": True, "1,0": True, "true": True}
-    if (wrong := column.where(lambda cell: cell.lower() not in truths)).any():
-        row = int(wrong.argmax())
+    flag_by_text = {
+        "0": False,
+        "0.0": False,
+        "0,0": False,
+        "false": False,
+        "1": True,
+        "1.0": True,
+        "1,0": True,
+        "true": True,
+    }
+    if (is_invalid := column.where(lambda cell: cell.lower() not in flag_by_text)).any():
+        row = int(is_invalid.argmax())
         cell = column.cell(row)
         advice = "Allowed: 0, 1, true, false." + advise("data.test", "none", " If it is a feature, give {}.")
         raise TableError(
             f"{table.at(name, row)} is {cell if kind_of(cell) in NUMBERS else shown(cell)}. " + advice,
             f"{table.at(name, row)} has another value. " + advice,
         )
-    return column.where(lambda cell: truths[cell.lower()])
+    return column.where(lambda cell: flag_by_text[cell.lower()])

@@ -1,4 +1,4 @@
-"""How the columns of a run's data are read. It is decided once, stored with each model, and used by ``predict``."""
+"""The schema by which a run reads its columns. It is decided once, stored with each model, and used by ``predict``."""
 
 from __future__ import annotations
 
@@ -18,48 +18,48 @@ class Schema(msgspec.Struct, frozen=True, omit_defaults=True):
     """The columns of all tables of a run."""
 
     columns: tuple[str, ...] = ()
-    """those that become features, in order; empty: the features are an array"""
+    """The columns that become features, in order. It is empty if the features are an array."""
     categories: dict[str, tuple[str, ...]] = {}
-    """column -> its categories, in order; all other columns hold numbers"""
+    """The ordered categories of each categorical column. All other columns hold numbers."""
     width: int = 0
-    """number of features of an array"""
+    """The number of features if they are an array."""
     sparse: bool = False
-    """whether that array has compressed rows"""
+    """Whether the array of features is a sparse CSR matrix."""
     targets: tuple[str, ...] = ()
     group: str = ""
     test: str = ""
-    """columns of the groups and of the test rows; empty: none"""
+    """``group`` and ``test`` name the columns of the groups and of the test rows, or are empty if there are none."""
     marks: dict[str, str] = {}
-    """separator of files -> their decimal mark; empty if they have both"""
+    """The decimal mark of the files with each separator, or an empty string if these files use both marks."""
     commas: bool = False
-    """whether a number had a comma; else the point of ``marks`` says nothing about 1,234"""
+    """Whether some number had a comma. Otherwise a point in ``marks`` says nothing about a number such as 1,234."""
     numbered: int = 0
-    """number of columns of tables without a header"""
+    """The number of columns if the tables have no header, and otherwise 0."""
     drop: tuple[str, ...] = ()
     text: tuple[str, ...] = ()
     gaps: tuple[str, ...] = ()
     encoding: str = "utf-8"
-    """these four are the settings of ``data.File``"""
+    """``drop``, ``text``, ``gaps`` and ``encoding`` are the settings of ``data.File``."""
     row_weights: str = ""
     exposure: str = ""
-    """columns of the weights and of the exposure of the rows; empty: none"""
+    """``row_weights`` and ``exposure`` name the columns with these values, or are empty if there are none."""
     trials: str = ""
-    """column with the number of trials of each row; empty: none"""
+    """The column with the number of trials of each row, or an empty string."""
     has_totals: bool = False
-    """whether the target is a count or a share of successes, which the run has learnt as two weighted classes"""
+    """Whether the target is a count or a proportion of successes, which the run has learnt as two weighted classes."""
     formula: Terms | None = None
-    """how the columns become features; None: each is one, or has one for each category"""
+    """The terms that compute the features. With None, each column is one feature, or one for each category."""
     has_text_classes: bool = False
-    """whether a frame held the classes as strings, even if they look like numbers"""
+    """Whether a data frame held the classes as strings, even if they look like numbers."""
     separator: str = ""
-    """the setting of ``data.File``"""
+    """The setting ``separator`` of ``data.File``."""
     bare_gaps: bool = False
-    """whether a file of the run told the gap NA from the text "NA" by quotation marks"""
+    """Whether a file of the run distinguished the missing value NA from the text "NA" by quotation marks."""
     by_codes: bool = False
     sheet: str = ""
-    """these two are settings of ``data.File``"""
+    """``by_codes`` and ``sheet`` are the settings of ``data.File``."""
     codebooks: dict[str, Codebook] = {}
-    """column -> the labels of its codes, and the codes that were gaps"""
+    """The value labels and the missing-value codes of each column that has any."""
 
     def get_codebook(self, name: str) -> Codebook:
         """Return the codebook of a column, which may be empty."""
@@ -71,11 +71,11 @@ class Schema(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def has_bare_category(self) -> bool:
-        """Whether NA is a category that may have had no quotation marks, so that it is one in new rows too."""
+        """Whether NA is a category that may have been unquoted, so that it is a category in new rows too."""
         return not self.bare_gaps and any("NA" in levels for levels in self.categories.values())
 
     def locate_terms(self) -> dict[str, range]:
-        """Return the features of each term of the formula, or else those of each column."""
+        """Return the range of feature indices of each term of the formula, or of each column if there is no formula."""
         if self.formula:
             widths = {term.name: len(term.features) for term in self.formula.terms}
         else:
@@ -84,9 +84,9 @@ class Schema(msgspec.Struct, frozen=True, omit_defaults=True):
         return {name: range(end - width, end) for (name, width), end in zip(widths.items(), ends, strict=True)}
 
     def list_plain_numbers(self) -> list[int]:
-        """Return the features that are a column of numbers as it was given, on which no other feature depends."""
+        """Return the indices of the untransformed numeric features on which no other feature depends."""
         terms = self.formula.terms if self.formula else ()
         parts = [part for term in terms for parts in term.products for part in parts if part.first_level is None]
-        uses = Counter(name for part in parts for name in list_columns(part.text))
-        names = {name for name in self.columns if name not in self.categories and uses[name] <= 1}
+        use_counts = Counter(name for part in parts for name in list_columns(part.text))
+        names = {name for name in self.columns if name not in self.categories and use_counts[name] <= 1}
         return [features[0] for name, features in self.locate_terms().items() if name in names]

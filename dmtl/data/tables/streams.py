@@ -1,4 +1,4 @@
-"""The bytes and the text of a data file, which may be packed, within the stated limits."""
+"""Opening a data file, which may be compressed, as bytes or as text within the size limits."""
 
 from __future__ import annotations
 
@@ -40,17 +40,17 @@ BLOCK = 2**22
 
 
 class EncodingError(ConfigError):
-    """A text file is in another encoding."""
+    """The error for a text file that is not in the expected encoding."""
 
 
 def suffix(path: Path) -> str:
-    """Return the suffix in lower case, without that of a packed file."""
-    last = path.suffix.lower()
-    return Path(path.stem).suffix.lower() if last in OPENERS else last
+    """Return a file's suffix in lower case, ignoring a compression suffix such as ``.gz``."""
+    last_suffix = path.suffix.lower()
+    return Path(path.stem).suffix.lower() if last_suffix in OPENERS else last_suffix
 
 
 def stem(path: Path) -> str:
-    """Return the name without suffixes."""
+    """Return a file's name without its format suffix and its compression suffix."""
     return Path(path.stem).stem if path.suffix.lower() in OPENERS else path.stem
 
 
@@ -63,29 +63,32 @@ def is_parquet(path: Path) -> bool:
 
 
 def check_file(path: Path) -> None:
-    """Raise ConfigError unless a file is regular and within the limits, also when it is unpacked."""
+    """Raise ConfigError unless a file is a regular file within the size limits, before and after decompression."""
     try:
         with open_regular(path, sys.maxsize) as file:
             BYTES.check(path, path.stat().st_size)
             if opener := OPENERS.get(path.suffix.lower()):
-                packed = opener(file)
+                stream = opener(file)
                 size = 0
-                while block := packed.read(BLOCK):
+                while block := stream.read(BLOCK):
                     size += len(block)
-                    check_unpacked(path, file.tell(), size)  # as it goes, so that it ends early
+                    check_unpacked(path, file.tell(), size)  # Checking each block stops a huge file early.
     except (OSError, EOFError, lzma.LZMAError, zlib.error) as error:
         raise unreadable(repr(str(path)), error, "Give a complete file.") from None
 
 
 def check_archive(path: Path) -> None:
-    """Raise ConfigError if a zip file declares too much; its members are never read beyond what they declare."""
+    """Raise ConfigError if a zip file declares too large a size.
+
+    Its members are never read beyond their declared size.
+    """
     with ZipFile(path) as archive:
         check_unpacked(path, path.stat().st_size, sum(member.file_size for member in archive.infolist()))
 
 
 @contextmanager
 def open_bytes(path: Path) -> Iterator[IO[bytes]]:
-    """Open a file that has passed ``check_file``, unpacked."""
+    """Open a file that has passed ``check_file`` as a stream of decompressed bytes."""
     with open_regular(path, sys.maxsize) as file:
         opener = OPENERS.get(path.suffix.lower())
         yield opener(file) if opener else file
@@ -93,33 +96,33 @@ def open_bytes(path: Path) -> Iterator[IO[bytes]]:
 
 @contextmanager
 def open_text(path: Path, encoding: str) -> Iterator[IO[str]]:
-    """Open it as text with the line ends of Unix; a byte order mark overrides the ``encoding``."""
+    """Open a file as text with Unix line endings. A byte order mark overrides ``encoding``."""
     with open_bytes(path) as file:
         start = file.read(64)
         file.seek(0)
-        coding = encoding_of(start, encoding)
+        actual_encoding = encoding_of(start, encoding)
         if start.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
             raise ConfigError(f"{str(path)!r} is a workbook or an archive, and no text. Save it as .csv or .xlsx.")
-        if coding == "utf-8" and len(start) > 7 and not any(start[1:8:2]):
+        if actual_encoding == "utf-8" and len(start) > 7 and not any(start[1:8:2]):
             raise EncodingError(
                 f"{str(path)!r} is not in UTF-8. Name its encoding, such as "
                 + advise("data.encoding", "utf-16-le")
                 + "."
             )
         try:
-            text = io.TextIOWrapper(file, coding)
+            text = io.TextIOWrapper(file, actual_encoding)
         except LookupError:
             raise _explain_unknown(encoding) from None
         try:
             yield text
         except UnicodeError:
-            raise explain_encoding(path, coding.upper()) from None
+            raise explain_encoding(path, actual_encoding.upper()) from None
 
 
-def choose_encoding(path: Path, texts: Sequence[bytes], other: str) -> str:
-    """Return utf-8 if all texts of a binary file are valid in it, and else the ``other``; raise if that fails too."""
+def choose_encoding(path: Path, texts: Sequence[bytes], fallback: str) -> str:
+    """Return utf-8 if all texts are valid in it, or else ``fallback``; raise ConfigError if both fail."""
     content = b"\n".join(texts)
-    for encoding in ("utf-8", other):
+    for encoding in ("utf-8", fallback):
         try:
             content.decode(encoding)
         except UnicodeError:
@@ -127,7 +130,7 @@ def choose_encoding(path: Path, texts: Sequence[bytes], other: str) -> str:
         except LookupError:
             raise _explain_unknown(encoding) from None
         return encoding
-    raise explain_encoding(path, other.upper())
+    raise explain_encoding(path, fallback.upper())
 
 
 def explain_encoding(path: Path, encoding: str) -> EncodingError:

@@ -1,15 +1,16 @@
-"""Decides the schema for the tables of all ranks, without moving a row.
+"""Deciding the schema for the tables of all ranks, without sending any row.
 
 Theory of operation
 -------------------
-There are two questions. To the first, each table answers with counts: how many cells of each column are numbers, texts
-and gaps. The sums say which columns may be categories. To the second, it answers with the different texts of those
-columns alone, as far as the gate allows. Sums and unions do not depend on how rows are divided among tables and ranks,
-and one process asks its own tables the same questions, so all ways to run reach the same schema. A run that continues
-another takes columns and categories from the stored schema, and does not ask the second question.
+The tables answer two questions. To the first, each table answers with counts: how many cells of each column are
+numbers, texts and missing values. The sums say which columns may be categories. To the second, each table answers with
+the distinct texts of those columns alone, as far as the disclosure rules allow. Sums and unions do not depend on how
+rows are divided among tables and ranks, and a single process asks its own tables the same questions, so all back ends
+reach the same schema. A run that continues another takes columns and categories from the stored schema, and does not
+ask the second question.
 
-Nothing here refuses a cell. A column of doubtful type is declared to hold numbers, and the rank that has the first text
-in it names that cell when it makes its features.
+Nothing here refuses a cell. A column of uncertain type is declared to hold numbers, and the rank that has the first
+text in it reports that cell when it computes its features.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ __all__ = ["Agreed", "Sources", "agreed", "are_quantities", "may_be_text", "with
 
 
 class _Survey(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The answer of a table to the first question."""
+    """The report of one table on its columns and their cell counts. ``place`` is its location for messages."""
 
     place: str
     number: int
@@ -53,7 +54,7 @@ class _Survey(msgspec.Struct, frozen=True, omit_defaults=True):
     columns: dict[str, Seen]
     dropped: tuple[str, ...]
     width: int
-    """The width of its array of features; -1 if it has columns."""
+    """The width of the table's feature array, or -1 if the table has named columns."""
     sparse: bool
     numbered: int
     notes: tuple[str, ...]
@@ -63,102 +64,112 @@ class _Survey(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Agreed(NamedTuple):
-    """The schema, and the tables of this process with its names and decimal marks."""
+    """The schema on which all ranks agree, and the local tables with the agreed column names and decimal marks."""
 
     schema: Schema
     tables: list[Table]
     counts: Mapping[str, Seen]
-    """The cells of each column in all tables."""
+    """The cell counts of each column, summed over all tables."""
     notes: list[str]
     column_notes: Sequence[str] = ()
-    """Those of the ``notes`` that only say how the columns are read."""
+    """The subset of ``notes`` that only say how the columns are read."""
     orders: Mapping[str, Sequence[str]] = MappingProxyType({})
     """The levels of each column in the order that a frame declares."""
     deciding_tasks: tuple[int, ...] = ()
-    """As in ``Pool``, for what a formula learns."""
+    """For the intercept and each feature, the fewest tasks that can notably shift what the formula has learnt."""
     odd_tasks: int = 0
     """The number of tasks without which the target would have two values."""
     labelled: Collection[str] = ()
     """The columns of codes that hold categories because every value has a label."""
 
 
-def agreed(sources: Sources, tables: list[Table], how: Reading, again: Callable[[Reading], list[Table]]) -> Agreed:
-    """Return the schema of the run; raise ConfigError where tables have different columns. All ranks call it.
+def agreed(
+    sources: Sources, tables: list[Table], options: Reading, read_again: Callable[[Reading], list[Table]]
+) -> Agreed:
+    """Return the schema of the run with the local tables; raise ConfigError if tables have different columns.
 
-    ``again`` reads the tables once more, if a column that this process has as numbers is text elsewhere.
+    ``read_again`` rereads the tables if a column that this process holds as numbers is text elsewhere. All ranks must
+    call this function.
     """
-    with_roles = how._replace(group=NONE) if group_is_feature(sources, tables, how) else how
-    surveys = _ask_surveys(sources, tables, with_roles)
+    role_options = options._replace(group=NONE) if group_is_feature(sources, tables, options) else options
+    surveys = _ask_surveys(sources, tables, role_options)
     counts = _sum_counts(surveys)
-    schema, empty = _choose_columns(surveys, counts, with_roles)
-    _check_alike(surveys, empty, how)
-    _check_named(surveys, tables, how)
+    schema, empty_columns = _choose_columns(surveys, counts, role_options)
+    _check_alike(surveys, empty_columns, options)
+    _check_named(surveys, tables, options)
     notes = _gather_notes(surveys)
-    labelled: list[str] = []
-    if how.stored:
-        categories = how.stored.categories
-        notes += _describe_new_columns(surveys[0], schema, how.stored)
-        schema = msgspec.structs.replace(schema, columns=how.stored.columns, width=how.stored.width)
-        codebooks = how.stored.codebooks
+    labelled_columns: list[str] = []
+    if options.stored:
+        categories = options.stored.categories
+        notes += _describe_new_columns(surveys[0], schema, options.stored)
+        schema = msgspec.structs.replace(schema, columns=options.stored.columns, width=options.stored.width)
+        codebooks = options.stored.codebooks
     else:
         declarations = [survey.declarations or Declarations(number=survey.number) for survey in surveys]
-        codebooks = merge_codebooks(declarations, how, notes)
+        codebooks = merge_codebooks(declarations, options, notes)
         schema = msgspec.structs.replace(schema, codebooks=codebooks)
-        labelled = find_labelled_columns(declarations, [survey.columns for survey in surveys], codebooks)
-        labelled = [name for name in labelled if not counts[name].texts]
-        counts |= _count_as_categories(schema, counts, labelled) if how.onehot else {}
-        coded = [name for name in schema.columns if (how.onehot or name in how.text) and may_be_text(counts[name], how)]
-        textual = [*coded, *(name for name in how.targets if counts[name].texts)]
-        tables = _align_tables(tables, surveys[0].columns, textual, how, again)
-        categories = agree_on_categories(sources, tables, coded, counts, how)
-        for name in categories.keys() & labelled:
+        labelled_columns = find_labelled_columns(declarations, [survey.columns for survey in surveys], codebooks)
+        labelled_columns = [name for name in labelled_columns if not counts[name].texts]
+        counts |= _count_as_categories(schema, counts, labelled_columns) if options.onehot else {}
+        categorical_candidates = [
+            name
+            for name in schema.columns
+            if (options.onehot or name in options.text) and may_be_text(counts[name], options)
+        ]
+        text_columns = [*categorical_candidates, *(name for name in options.targets if counts[name].texts)]
+        tables = _align_tables(tables, surveys[0].columns, text_columns, options, read_again)
+        categories = agree_on_categories(sources, tables, categorical_candidates, counts, options)
+        for name in categories.keys() & labelled_columns:
             categories[name] = tuple(sorted(categories[name], key=_order_code))
-        for name, rows in count_pooled_rows(sources, tables, categories, counts, how).items():
-            notes.append(f"rows whose {name!r} is too rare to leave its site, so that all its features are 0: {rows}")
+        for name, row_count in count_pooled_rows(sources, tables, categories, counts, options).items():
+            notes.append(
+                f"rows whose {name!r} is too rare to leave its site, so that all its features are 0: {row_count}"
+            )
     schema = msgspec.structs.replace(schema, categories=categories, codebooks=codebooks)
-    schema, tables = _agree_on_marks(schema, tables, surveys, counts, how)
-    column_notes = [*describe_schema(schema, counts, empty, how)]
-    return Agreed(schema, tables, counts, [*notes, *column_notes], column_notes, labelled=labelled)
+    schema, tables = _agree_on_marks(schema, tables, surveys, counts, options)
+    column_notes = [*describe_schema(schema, counts, empty_columns, options)]
+    return Agreed(schema, tables, counts, [*notes, *column_notes], column_notes, labelled=labelled_columns)
 
 
-def _ask_surveys(sources: Sources, tables: Sequence[Table], how: Reading) -> list[_Survey]:
-    """Return the survey of every table, with the names of the columns spelt as in the first."""
-    surveys = sources.ask("columns", tables, lambda table: _survey(table, sources, how), _Survey)
-    aligned = []
+def _ask_surveys(sources: Sources, tables: Sequence[Table], options: Reading) -> list[_Survey]:
+    """Return the survey of every table, with the column names spelt as in the first table."""
+    surveys = sources.ask("columns", tables, lambda table: _survey(table, sources, options), _Survey)
+    aligned_surveys = []
     for survey in surveys:
-        spelling = how.match_names(survey.columns, surveys[0].columns)
+        spelling = options.match_names(survey.columns, surveys[0].columns)
         columns = {spelling.get(name, name): count for name, count in survey.columns.items()}
         if declarations := survey.declarations:
             codebooks = {spelling.get(name, name): book for name, book in declarations.codebooks.items()}
             declarations = msgspec.structs.replace(declarations, codebooks=codebooks)
-        aligned.append(msgspec.structs.replace(survey, columns=columns, declarations=declarations))
-    return aligned
+        aligned_surveys.append(msgspec.structs.replace(survey, columns=columns, declarations=declarations))
+    return aligned_surveys
 
 
-def _survey(table: Table, sources: Sources, how: Reading) -> _Survey:
-    markers = {how.group or "group", how.test or "test"} - {NONE}
-    names = [name for name in table.columns if name != how.task and name not in how.drop]
+def _survey(table: Table, sources: Sources, options: Reading) -> _Survey:
+    """Return the report of one table on its columns, which holds no cell that the disclosure rules protect."""
+    role_columns = {options.group or "group", options.test or "test"} - {NONE}
+    names = [name for name in table.columns if name != options.task and name not in options.drop]
     width = -1
-    sparse = False
+    has_sparse_rows = False
     if table.unit == "array":
-        array = table.columns[feature_array(table, how)]
-        names = [name for name in names if name in markers or name in (*how.targets, *how.row_values)]
+        array = table.columns[feature_array(table, options)]
+        names = [name for name in names if name in role_columns or name in (*options.targets, *options.row_values)]
         width = array.shape[1]
-        sparse = is_sparse(array)
+        has_sparse_rows = is_sparse(array)
     declarations = None
-    if table.holds_codes and not how.stored:
-        unmarked = [name for name in names if name not in markers]
-        declarations = declare(table, unmarked, sources.who(table), sources.gate, how)
+    if table.holds_codes and not options.stored:
+        value_columns = [name for name in names if name not in role_columns]
+        declarations = declare(table, value_columns, sources.who(table), sources.gate, options)
     return _Survey(
         place=sources.who(table),
         number=table.number,
         separator=table.separator,
-        columns={name: Seen(texts=1) if name in markers else seen(table, name, how) for name in names},
-        dropped=(*table.dropped, *(name for name in table.columns if name in how.drop)),
+        columns={name: Seen(texts=1) if name in role_columns else seen(table, name, options) for name in names},
+        dropped=(*table.dropped, *(name for name in table.columns if name in options.drop)),
         width=width,
-        sparse=sparse,
+        sparse=has_sparse_rows,
         numbered=table.numbered,
-        notes=tuple(str(sources.gate.redact(note)) for note in table.notes),  # Advice travels as plain text.
+        notes=tuple(str(sources.gate.redact(note)) for note in table.notes),  # Advice is sent as plain text.
         is_sheet=table.is_sheet,
         bare_gaps=table.bare_gaps,
         declarations=declarations,
@@ -172,160 +183,189 @@ def _sum_counts(surveys: Sequence[_Survey]) -> dict[str, Seen]:
     return totals
 
 
-def _count_as_categories(schema: Schema, counts: Mapping[str, Seen], labelled: Collection[str]) -> dict[str, Seen]:
-    """Return the counts of the features that are ``labelled``, or whose whole numbers are nominal or ordinal."""
-    declared = {name for name, book in schema.codebooks.items() if book.measure in ("nominal", "ordinal")}
+def _count_as_categories(
+    schema: Schema, counts: Mapping[str, Seen], labelled_columns: Collection[str]
+) -> dict[str, Seen]:
+    """Return new cell counts, with numbers counted as texts, for the features that a codebook makes categorical.
+
+    These are the ``labelled_columns`` columns, and the integer columns that are declared nominal or ordinal.
+    """
+    declared_columns = {name for name, book in schema.codebooks.items() if book.measure in ("nominal", "ordinal")}
     return {
         name: Seen(texts=counts[name].numbers, gaps=counts[name].gaps, declared=True)
         for name in schema.columns
-        if name in labelled or (name in declared and not (counts[name].fractions or counts[name].texts))
+        if name in labelled_columns or (name in declared_columns and not (counts[name].fractions or counts[name].texts))
     }
 
 
 def _order_code(code: str) -> float:
-    """Return a key that sorts codes by their numbers, and last what another rank has wrongly sent as a code."""
+    """Return a key that sorts codes numerically, with any non-numeric code from a faulty rank last."""
     number = likeness(code)
     return number if isinstance(number, float) else inf
 
 
-def _choose_columns(surveys: Sequence[_Survey], counts: Mapping[str, Seen], how: Reading) -> tuple[Schema, list[str]]:
+def _choose_columns(
+    surveys: Sequence[_Survey], counts: Mapping[str, Seen], options: Reading
+) -> tuple[Schema, list[str]]:
     """Return the schema without categories and decimal marks, and the columns that are left out for having no value."""
-    group = _column_of_role("group", how.group, counts)
-    test = _column_of_role("test", how.test, counts)
-    no_features = {*how.targets, *how.row_values, group, test}
-    empty = [name for name, count in counts.items() if count.is_empty and name not in no_features]
-    if how.stored or not how.rules.drops_empty_columns:
-        empty = []
-    no_features.update(empty)
+    group = _column_of_role("group", options.group, counts)
+    test = _column_of_role("test", options.test, counts)
+    excluded_columns = {*options.targets, *options.row_values, group, test}
+    empty_columns = [name for name, count in counts.items() if count.is_empty and name not in excluded_columns]
+    if options.stored or not options.rules.drops_empty_columns:
+        empty_columns = []
+    excluded_columns.update(empty_columns)
     if surveys[0].width == 0:
         raise SharedError(f"{surveys[0].place} has no features.")
     schema = Schema(
-        columns=tuple(name for name in surveys[0].columns if name not in no_features),
+        columns=tuple(name for name in surveys[0].columns if name not in excluded_columns),
         width=max(0, *(survey.width for survey in surveys)),
         sparse=any(survey.sparse for survey in surveys),
-        targets=how.targets,
+        targets=options.targets,
         group=group,
         test=test,
         numbered=surveys[0].numbered,
-        drop=how.drop,
-        text=how.text,
-        gaps=how.gaps,
-        encoding=how.encoding,
-        row_weights=how.row_weights,
-        exposure=how.exposure,
-        trials=how.trials,
-        separator=how.separator,
+        drop=options.drop,
+        text=options.text,
+        gaps=options.gaps,
+        encoding=options.encoding,
+        row_weights=options.row_weights,
+        exposure=options.exposure,
+        trials=options.trials,
+        separator=options.separator,
         bare_gaps=any(survey.bare_gaps for survey in surveys),
-        by_codes=how.by_codes,
-        sheet=how.sheet if how.by_codes else "",
+        by_codes=options.by_codes,
+        sheet=options.sheet if options.by_codes else "",
     )
-    return schema, empty
+    return schema, empty_columns
 
 
-def _column_of_role(role: str, given: str, columns: Collection[str]) -> str:
-    """Return the column that a setting names, or else the one that is called like the setting; empty for none."""
-    if given:
-        return "" if given == NONE else given
+def _column_of_role(role: str, stated_name: str, columns: Collection[str]) -> str:
+    """Return the column that a setting names, or else the column called like the setting, or an empty string."""
+    if stated_name:
+        return "" if stated_name == NONE else stated_name
     return role if role in columns else ""
 
 
-def _describe_new_columns(survey: _Survey, schema: Schema, stored: Schema) -> list[str]:
-    """Return a note on columns that the earlier run had not; raise ConfigError if one that it had is no feature."""
-    if lacking := [name for name in stored.columns if name not in schema.columns]:
+def _describe_new_columns(survey: _Survey, schema: Schema, stored_schema: Schema) -> list[str]:
+    """Return a note on the columns that the earlier run lacked; raise ConfigError if one of its features is missing."""
+    if missing_columns := [name for name in stored_schema.columns if name not in schema.columns]:
         raise SharedError(
-            f"{visible(survey.place)} lacks features of the earlier run: {list_names(lacking)}. Add these columns, "
-            f"and do not drop them."
+            f"{visible(survey.place)} lacks features of the earlier run: {list_names(missing_columns)}. Add these "
+            "columns, and do not drop them."
         )
-    new = [name for name in schema.columns if name not in stored.columns]
-    return [f"columns that are no features of the earlier run are left out: {list_names(new)}"] if new else []
+    new_columns = [name for name in schema.columns if name not in stored_schema.columns]
+    return (
+        [f"columns that are no features of the earlier run are left out: {list_names(new_columns)}"]
+        if new_columns
+        else []
+    )
 
 
 def _align_tables(
     tables: list[Table],
     names: Collection[str],
-    textual: Sequence[str],
-    how: Reading,
+    text_columns: Sequence[str],
+    options: Reading,
     read_again: Callable[[Reading], list[Table]],
 ) -> list[Table]:
-    """Return the tables with these spellings of their names, and with the ``textual`` columns as text."""
-    if not how.rules.aligns_tables:
+    """Return the tables with their columns spelt as in ``names``, and with the ``text_columns`` columns as text."""
+    if not options.rules.aligns_tables:
         return tables
     tables = [table.renamed(names) for table in tables]
-    if all(isinstance(table.columns[name], Text) for table in tables for name in textual):
+    if all(isinstance(table.columns[name], Text) for table in tables for name in text_columns):
         return tables
-    tables = [table.renamed(names) for table in read_again(how._replace(names=(*how.names, *textual)))]
-    return [table._replace(columns={**table.columns, **_typed_as_text(table, textual, how)}) for table in tables]
+    tables = [table.renamed(names) for table in read_again(options._replace(names=(*options.names, *text_columns)))]
+    return [
+        table._replace(columns={**table.columns, **_typed_as_text(table, text_columns, options)}) for table in tables
+    ]
 
 
-def _typed_as_text(table: Table, names: Sequence[str], how: Reading) -> dict[str, Text]:
-    """Return features as text: a format with types of its own keeps its numbers when it is read again."""
-    return {name: table.text(name) for name in names if name not in how.targets}
+def _typed_as_text(table: Table, names: Sequence[str], options: Reading) -> dict[str, Text]:
+    """Return the named feature columns as text, since a typed format keeps its numbers even when it is reread."""
+    return {name: table.text(name) for name in names if name not in options.targets}
 
 
 def _agree_on_marks(
-    schema: Schema, tables: Sequence[Table], surveys: Sequence[_Survey], counts: Mapping[str, Seen], how: Reading
+    schema: Schema, tables: Sequence[Table], surveys: Sequence[_Survey], counts: Mapping[str, Seen], options: Reading
 ) -> tuple[Schema, list[Table]]:
     """Return the schema and the tables with their decimal marks."""
-    numeric = {*schema.columns, *how.row_values} - {*schema.categories}
-    numeric |= {name for name in how.targets if not counts[name].texts}
-    by_file: dict[int, list[_Survey]] = {}
+    numeric_columns = {*schema.columns, *options.row_values} - {*schema.categories}
+    numeric_columns |= {name for name in options.targets if not counts[name].texts}
+    surveys_by_file: dict[int, list[_Survey]] = {}
     for survey in surveys:
-        by_file.setdefault(survey.number, []).append(survey)
-    only_file = len(by_file) == 1
-    proven = {number: proven_marks(_sum_counts(parts), numeric) for number, parts in by_file.items()}
-    imposed = how.decimal if only_file else ""
+        surveys_by_file.setdefault(survey.number, []).append(survey)
+    is_only_file = len(surveys_by_file) == 1
+    marks_by_file = {
+        number: proven_marks(_sum_counts(parts), numeric_columns) for number, parts in surveys_by_file.items()
+    }
+    forced_mark = options.decimal if is_only_file else ""
     marks = marks_by_separator(
-        (parts[0].separator, imposed or proven[number][""] or how.decimal) for number, parts in by_file.items()
+        (parts[0].separator, forced_mark or marks_by_file[number][""] or options.decimal)
+        for number, parts in surveys_by_file.items()
     )
-    schema = msgspec.structs.replace(schema, marks=marks, commas=any(counts[name].commas for name in numeric))
-    return schema, [assign_marks(table, proven[table.number], marks, how.decimal, only_file) for table in tables]
+    schema = msgspec.structs.replace(schema, marks=marks, commas=any(counts[name].commas for name in numeric_columns))
+    return schema, [
+        assign_marks(table, marks_by_file[table.number], marks, options.decimal, is_only_file) for table in tables
+    ]
 
 
-def _check_alike(surveys: Sequence[_Survey], empty: Collection[str], how: Reading) -> None:
-    """Raise ConfigError where a table has other columns than the first."""
-    first = surveys[0]
+def _check_alike(surveys: Sequence[_Survey], empty_columns: Collection[str], options: Reading) -> None:
+    """Raise ConfigError if a table has other columns than the first table."""
+    first_survey = surveys[0]
     for survey in surveys:
-        if not survey.columns.keys() >= {*how.targets}:
+        if not survey.columns.keys() >= {*options.targets}:
             raise SharedError(f"{visible(survey.place)} has other targets than this rank. Make them alike.")
     for survey in surveys:
         location = visible(survey.place)
-        if extra := sorted((survey.columns.keys() ^ first.columns.keys()).difference(empty)):
-            sheet = advise("data.sheet", "NAME", " If one sheet has all data, give {}.") if survey.is_sheet else ""
+        if unmatched_columns := sorted((survey.columns.keys() ^ first_survey.columns.keys()).difference(empty_columns)):
+            sheet_advice = (
+                advise("data.sheet", "NAME", " If one sheet has all data, give {}.") if survey.is_sheet else ""
+            )
             raise SharedError(
-                f"{location} has other columns than {visible(first.place)}: only one of them has "
-                f"{', '.join(map(shown, extra[:5]))}. Make them alike, or leave them out"
-                + advise("data.drop", (*how.drop, *extra[:20]), ": {}")
+                f"{location} has other columns than {visible(first_survey.place)}: only one of them has "
+                f"{', '.join(map(shown, unmatched_columns[:5]))}. Make them alike, or leave them out"
+                + advise("data.drop", (*options.drop, *unmatched_columns[:20]), ": {}")
                 + "."
-                + sheet
+                + sheet_advice
             )
-        if survey.width != first.width and not (survey.sparse and first.sparse):
-            widths = ["columns of" if one.width < 0 else one.width for one in (survey, first)]
+        if survey.width != first_survey.width and not (survey.sparse and first_survey.sparse):
+            widths = [
+                "columns of" if table_survey.width < 0 else table_survey.width
+                for table_survey in (survey, first_survey)
+            ]
             raise SharedError(
-                f"{location} has {widths[0]} features, and {visible(first.place)} {widths[1]}. Make them alike."
+                f"{location} has {widths[0]} features, and {visible(first_survey.place)} {widths[1]}. Make them alike."
             )
 
 
-def _check_named(surveys: Sequence[_Survey], tables: Sequence[Table], how: Reading) -> None:
+def _check_named(surveys: Sequence[_Survey], tables: Sequence[Table], options: Reading) -> None:
     """Raise ConfigError for a column that a setting names and no table has."""
     if surveys[0].width >= 0:
         return
-    known = {how.task, *(name for survey in surveys for name in (*survey.columns, *survey.dropped))}
-    for role, names in (("drop", how.drop), ("text", how.text)):
+    existing_columns = {options.task, *(name for survey in surveys for name in (*survey.columns, *survey.dropped))}
+    for role, names in (("drop", options.drop), ("text", options.text)):
         for name in names:
-            if name not in known:
+            if name not in existing_columns:
                 tables[0].get(name, role)
 
 
 def _gather_notes(surveys: Sequence[_Survey]) -> list[str]:
     """Return the notes of the readers, each once, with the files that they concern if there are several."""
-    places_of: dict[str, dict[int, str]] = {}
+    locations_by_note: dict[str, dict[int, str]] = {}
     for survey in surveys:
         for note in survey.notes:
-            places_of.setdefault(note, {}).setdefault(survey.number, survey.place)
+            locations_by_note.setdefault(note, {}).setdefault(survey.number, survey.place)
     if len({survey.number for survey in surveys}) == 1:
-        return [*map(visible, places_of)]
+        return [*map(visible, locations_by_note)]
     notes = []
-    for note, places in places_of.items():
-        first, *others = places.values()
-        notes.append(visible(f"{first} and {len(others)} more: {note}" if others else f"{first}: {note}"))
+    for note, locations in locations_by_note.items():
+        first_location, *other_locations = locations.values()
+        notes.append(
+            visible(
+                f"{first_location} and {len(other_locations)} more: {note}"
+                if other_locations
+                else f"{first_location}: {note}"
+            )
+        )
     return notes

@@ -1,4 +1,4 @@
-"""What all readers take and return."""
+"""The types that all readers share: the options that they take, and the tables and text columns that they return."""
 
 from __future__ import annotations
 
@@ -43,48 +43,50 @@ __all__ = [
 ]
 
 IDENTIFIER = re.compile(r"(?i:(.*[ _.-])?id)|.*[a-z]I[dD]")
-"""names of columns that identify rows"""
+"""The pattern of the names of columns that identify rows."""
 NONE = "none"
-"""in place of the name of a column: there is no such column"""
+"""The value that a setting has in place of a column name to say that there is no such column."""
 _NO_MEMORY = re.compile(
     r"out of memory|not enough memory|allocate memory|alloc of size|bad_alloc|resources exhausted|launch worker thread",
     re.IGNORECASE,
 )
-"""how libraries report a lack of memory without raising MemoryError"""
+"""The phrases by which libraries report a lack of memory without raising MemoryError."""
 
 
 class Text:
-    """A column of text. It holds each different text once, so one long cell costs its own length and no more."""
+    """A dictionary-encoded text column. Each distinct text is stored once, so a long cell costs only its own length."""
 
     ndim = 1
 
     def __init__(self, values: Iterable[str], codes: NDArray[Any]) -> None:
-        """Row i has the text ``values[codes[i]]``; ``values`` may repeat, and may have texts that no row has."""
-        given = list(values)
-        index: dict[str, int] = {}
-        used = np.flatnonzero(np.bincount(codes, minlength=len(given)))
-        numbers = np.zeros(len(given), np.int64)
-        numbers[used] = [index.setdefault(given[code], len(index)) for code in used.tolist()]
-        self.values: list[str] = list(index)
-        self.codes: NDArray[np.int64] = numbers[codes]
+        """Give row i the text ``values[codes[i]]``. Duplicate and unused ``values`` are allowed, and are removed."""
+        texts = list(values)
+        code_by_text: dict[str, int] = {}
+        used_codes = np.flatnonzero(np.bincount(codes, minlength=len(texts)))
+        new_codes = np.zeros(len(texts), np.int64)
+        new_codes[used_codes] = [
+            code_by_text.setdefault(texts[code], len(code_by_text)) for code in used_codes.tolist()
+        ]
+        self.values: list[str] = list(code_by_text)
+        self.codes: NDArray[np.int64] = new_codes[codes]
         self.shape = self.codes.shape
 
     @classmethod
     def of(cls, column: Any) -> Text:
-        """Return a column (m,) of any type as text; whole numbers have no decimals, and NaN is empty."""
+        """Return a column (m,) of any type as text. Integers get no decimals, and NaN becomes an empty string."""
         if isinstance(column, Text):
             return column
         values, codes = np.unique(column, return_inverse=True)
         return cls(map(spell_cell, values.tolist()), codes)
 
     @classmethod
-    def repeated(cls, value: str, rows: int) -> Text:
-        """Return a column with one text."""
-        return cls([value], np.zeros(rows, np.int64))
+    def repeated(cls, value: str, row_count: int) -> Text:
+        """Return a column that has the same text in all of its rows."""
+        return cls([value], np.zeros(row_count, np.int64))
 
     @classmethod
     def joined(cls, parts: Sequence[Text]) -> Text:
-        """Return columns one below the other."""
+        """Return the concatenation of several text columns."""
         if len(parts) == 1:
             return parts[0]
         starts = np.cumsum([0, *(len(part.values) for part in parts[:-1])])
@@ -101,27 +103,27 @@ class Text:
         """Return the text of a row."""
         return self.values[int(self.codes[row])]
 
-    def mapped(self, change: Callable[[str], str]) -> Text:
-        """Return the column with each text changed."""
-        return Text(map(change, self.values), self.codes)
+    def mapped(self, transform: Callable[[str], str]) -> Text:
+        """Return the column with a function applied to each distinct text."""
+        return Text(map(transform, self.values), self.codes)
 
     def with_suffix(self, target: str) -> Text:
-        """Return names of tasks as those of one of several targets: north/y1, or y1 where the rows have no task."""
+        """Return the task names with a target's name appended, as in north/y1, or just y1 for rows without a task."""
         return self.mapped(lambda name: "/".join(filter(None, (name, target))))
 
-    def where(self, test: Callable[[str], bool]) -> Mask:
-        """Return which rows pass a test, (m,)."""
-        passing: Mask = np.array([test(value) for value in self.values], np.bool_)[self.codes]
-        return passing
+    def where(self, predicate: Callable[[str], bool]) -> Mask:
+        """Return the mask (m,) of the rows whose text satisfies a predicate."""
+        mask: Mask = np.array([predicate(value) for value in self.values], np.bool_)[self.codes]
+        return mask
 
     def kinds(self, gaps: Collection[str] = ()) -> NDArray[np.int8]:
-        """Return the ``Kind`` of each of ``values``; ``gaps`` count as empty."""
+        """Return the ``Kind`` of each distinct text in ``values``. The texts in ``gaps`` count as empty."""
         if not gaps:
             return self._kinds
         return np.where([value in gaps for value in self.values], Kind.EMPTY, self._kinds).astype(np.int8)
 
     def of_kind(self, kind: Kind, gaps: Collection[str] = ()) -> list[str]:
-        """Return those of ``values`` that are of a kind."""
+        """Return the distinct texts that are of the given kind."""
         return [self.values[code] for code in np.flatnonzero(self.kinds(gaps) == kind).tolist()]
 
     @cached_property
@@ -130,16 +132,16 @@ class Text:
 
 
 def joined(parts: Sequence[Any]) -> Any:
-    """Return the parts of a column one below the other; it is text if one of them is, or if digits would be lost."""
+    """Return the concatenated parts of a column, as text if any part is text or if floats would lose digits."""
     if not any(isinstance(part, Text) for part in parts):
-        whole = np.concatenate(parts)
-        if whole.dtype.kind != "f" or not any(part.dtype.kind in "iu" and are_beyond_floats(part) for part in parts):
-            return whole
+        column = np.concatenate(parts)
+        if column.dtype.kind != "f" or not any(part.dtype.kind in "iu" and are_beyond_floats(part) for part in parts):
+            return column
     return Text.joined([*map(Text.of, parts)])
 
 
 def are_beyond_floats(numbers: NDArray[Any]) -> bool:
-    """Return whether some numbers are so large that floats cannot tell them from the next whole ones."""
+    """Return whether any number is so large that floats cannot distinguish it from the next integer."""
     return bool((np.abs(numbers) >= (2**24 if numbers.dtype == np.float32 else 2**53)).any())
 
 
@@ -155,12 +157,12 @@ _Reader = Callable[[Path, "Reading"], list["Table"]]
 
 @dataclass(frozen=True)
 class Rules:
-    """The rules of reading that are no settings. Runs of formats 1 and 2 have others: ``former.FormerRules``."""
+    """The reading rules that no setting controls. Runs of formats 1 and 2 use ``former.FormerRules`` instead."""
 
     has_schema: ClassVar[bool] = True
-    """Whether a run stores its schema, and follows that of a run which it continues."""
+    """Whether a run stores its schema, and follows the schema of a run that it continues."""
     doubts_cells: ClassVar[bool] = True
-    """Whether cells that look like mistakes are refused: other spellings, errors of a spreadsheet, a row of totals."""
+    """Whether likely mistakes are refused, such as variant spellings, spreadsheet errors and a row of totals."""
     aligns_tables: ClassVar[bool] = True
     """Whether a column that is text in one table is read again as text in the others."""
     drops_empty_columns: ClassVar[bool] = True
@@ -169,32 +171,32 @@ class Rules:
     reads_unchosen_tasks: ClassVar[bool] = True
     """Whether tasks that ``--tasks`` leaves out add their categories and classes also under mpirun."""
     texts_per_number: ClassVar[int] = 4
-    """A column with at least so many texts for each number holds text."""
+    """A column counts as text if it has at least this many texts for each number."""
     texts_without_class: ClassVar[tuple[str, ...]] = ()
-    """Targets that count as classes, although their rows are left out."""
+    """The target texts that count as classes, although their rows are left out."""
     ignored_stems: ClassVar[tuple[str, ...]] = ("README", "LICENSE")
-    """Files of a folder that are never data."""
+    """The names, without suffix, of the files in a folder that are never data."""
     suffix_tiers: ClassVar[tuple[tuple[str, ...], ...]] = (
         (".npz", ".csv", ".tsv", ".parquet", ".svm", ".libsvm", ".xlsx", ".xlsm"),
         (".mat", ".h5", ".hdf5", ".data", ".dat", ".tab"),
         (".feather", ".arrow", ".ipc", ".dta", ".sav", ".zsav"),
         (".txt",),
     )
-    """The files of a folder are those of the first tier that it has, as notes and results often lie next to them."""
+    """The suffixes by priority. Only a folder's first non-empty tier is read, as notes often lie next to the data."""
 
     def clean(self, text: str) -> str:
-        """Return a name or a cell as it is compared with others."""
+        """Return a name or a cell in the normalised form in which it is compared with others."""
         return tidy(text)
 
-    def match_names(self, names: Collection[str], wanted: Iterable[str]) -> dict[str, str]:
-        """Return the ``wanted`` spelling of each name that has another."""
-        return matched(names, wanted)
+    def match_names(self, names: Collection[str], wanted_names: Iterable[str]) -> dict[str, str]:
+        """Return a mapping from each name that is a variant spelling of a wanted name to that wanted name."""
+        return matched(names, wanted_names)
 
-    def choose_reader(self, usual: _Reader) -> _Reader:
-        """Return the reader of a file, given the usual one for its suffix."""
-        return usual
+    def choose_reader(self, default_reader: _Reader) -> _Reader:
+        """Return the reader for a file, given the default reader for its suffix."""
+        return default_reader
 
-    def convert_types(self, tables: list[Table], how: Reading) -> list[Table]:
+    def convert_types(self, tables: list[Table], options: Reading) -> list[Table]:
         """Return the tables of a process with the types from which their schema is made."""
         return tables
 
@@ -204,7 +206,7 @@ class Rules:
 
 
 class Reading(NamedTuple):
-    """How files are read; ``data.File`` describes the settings."""
+    """The options for reading files. ``data.File`` describes the fields that are user settings."""
 
     task: str = "task"
     targets: tuple[str, ...] = ()
@@ -213,60 +215,65 @@ class Reading(NamedTuple):
     drop: tuple[str, ...] = ()
     text: tuple[str, ...] = ()
     gaps: tuple[str, ...] = ()
+    """Further cell values that mark a missing value."""
     encoding: str = "utf-8"
     decimal: str = ""
-    """a point, a comma, or empty"""
+    """The decimal mark: a point, a comma, or an empty string if it is inferred."""
     header: str = "auto"
     sheet: str = ""
     onehot: bool = True
     fill: bool = True
-    """whether features may be missing"""
+    """Whether features may be missing, because they are filled in later."""
     rules: Rules = Rules()
     features: tuple[str, ...] = ()
-    """columns that must be there in place of the targets"""
+    """The columns that must be present when rows are read for prediction, in place of the targets."""
     names: tuple[str, ...] = ()
-    """further columns that are read as text, so that 001 is not 1"""
+    """Further columns that are read as text, so that 001 is not 1."""
     only: tuple[str, ...] = ()
-    """the columns that are needed, for readers that can leave out others; empty: all"""
+    """The only columns that are needed, for readers that can skip the others. If it is empty, all are needed."""
     keep: Callable[[str], bool] | None = None
-    """from the name of a task to whether its rows are kept; None: all are"""
+    """A predicate on a task's name that says whether its rows are kept, or None to keep all rows."""
     row_weights: str = ""
     exposure: str = ""
     min_groups: int = 0
     outvote: bool = False
+    """Whether the other tasks overrule a single task that alone has a target value or a level."""
     missing: str = ""
-    """how missing features are filled in; see ``Pool.missing``"""
+    """The method that fills in missing features; see ``Pool.missing``."""
     stored: Schema | None = None
-    """the schema of the run that this one continues"""
+    """The schema of the run that this run continues."""
     trials: str = ""
     formula: Formula | None = None
     loss: str = ""
-    """the loss, if a setting names it"""
+    """The name of the loss, if a setting gives it."""
     counted_rows: bool = False
+    """Whether rows with weight 0, or without a weight, exposure, offset, total or group, are dropped first."""
     share: tuple[float, float] | None = None
-    """the fractions of a text or Parquet table between which rows are read; None: all are"""
+    """The two fractions of a text or Parquet table between which rows are read, or None to read all rows."""
     separator: str = ""
     named_task: bool = False
-    """whether the files of a folder are searched for the column of tasks"""
+    """Whether the files of a folder are searched for the task column."""
     revised: bool = True
+    """Whether the current rules apply. With False, files are read as formats 1 to 6 read them."""
     bare_gaps: bool = True
-    """whether NA without quotation marks is a gap in a file that quotes its texts"""
+    """Whether an unquoted NA is a missing value in a file that quotes its texts."""
     by_codes: bool = True
+    """Whether columns with value labels keep their codes. With False, labels replace them as in formats 1 to 7."""
     labelled: str = "categories"
     keeps_type: bool = False
-    """whether a dense array of features keeps its type, because the caller converts only some of its rows"""
+    """Whether a dense array of features keeps its dtype, because the caller converts only some of its rows."""
     model: Schema | None = None
-    """the schema of the model for which the rows are read, to predict or to continue its run"""
+    """The schema of the model for which the rows are read, to predict or to continue its run."""
     model_names: Mapping[str, Collection[str]] = MappingProxyType({})
-    """column -> the tasks or classes of that model"""
+    """The names of the model's tasks or classes, keyed by their column."""
     site: str = ""
-    """the task of the rows, if no column names it"""
+    """The task of all rows if no column names it."""
 
     @property
     def other_encoding(self) -> str:
-        """The encoding of texts that are not in UTF-8: the given one, or else that of the model's table, or none."""
-        named = (self.encoding, self.model.encoding if self.model else "utf-8")
-        return next((encoding for encoding in named if encoding != "utf-8"), "")
+        """The encoding for texts that are not in UTF-8: the stated one, or else the model's, or an empty string."""
+        encodings = (self.encoding, self.model.encoding if self.model else "utf-8")
+        return next((encoding for encoding in encodings if encoding != "utf-8"), "")
 
     @property
     def implies_counts(self) -> bool:
@@ -276,37 +283,40 @@ class Reading(NamedTuple):
 
     @property
     def former(self) -> bool:
-        """Whether these are the rules of formats 1 and 2, whose runs have no schema."""
+        """Whether the rules of formats 1 and 2 apply, whose runs have no schema."""
         return not self.rules.has_schema
 
     @property
     def row_values(self) -> tuple[str, ...]:
         """The columns of numbers that are neither features nor targets, such as weights."""
-        named = (self.row_weights, self.exposure, self.trials, *(self.formula.columns if self.formula else ()))
-        others = ("", *self.targets, *(self.formula.predictors if self.formula else ()))
-        return tuple(name for name in named if name not in others)
+        candidates = (self.row_weights, self.exposure, self.trials, *(self.formula.columns if self.formula else ()))
+        excluded_columns = ("", *self.targets, *(self.formula.predictors if self.formula else ()))
+        return tuple(name for name in candidates if name not in excluded_columns)
 
     def is_exact(self, column: str) -> bool:
-        """Return whether the cells of a column are taken as they are spelt, however doubtful."""
+        """Return whether the cells of a column are taken literally, even if they look like mistakes."""
         return not self.rules.doubts_cells or column in self.text
 
-    def match_names(self, names: Collection[str], wanted: Iterable[str]) -> dict[str, str]:
-        """Return the ``wanted`` spelling of each name that has another."""
-        return self.rules.match_names(names, wanted)
+    def match_names(self, names: Collection[str], wanted_names: Iterable[str]) -> dict[str, str]:
+        """Return a mapping from each name that is a variant spelling of a wanted name to that wanted name."""
+        return self.rules.match_names(names, wanted_names)
 
-    def spell_names(self, stored: Iterable[object]) -> list[str]:
-        """Return the names of all columns of a table as the settings spell them."""
-        names = [self.rules.clean(str(name).strip()) for name in stored]
+    def spell_names(self, stored_names: Iterable[object]) -> list[str]:
+        """Return the stored column names of a table, cleaned and spelt as in the settings."""
+        names = [self.rules.clean(str(name).strip()) for name in stored_names]
         spellings = self.match_names(names, self.known)
         return [spellings.get(name, name) for name in names]
 
     def list_unused(self, names: Sequence[str]) -> tuple[str, ...]:
-        """Return the columns whose cells no reader looks at. If a needed one is missing, an error lists the others."""
-        needed = {*(self.formula.columns if self.formula and not self.formula.has_dot else self.features)}
-        if not needed or self.former or not needed <= {*names}:
+        """Return the columns that need not be read.
+
+        If a needed column is missing, only the dropped columns are returned, so that the error can list all others.
+        """
+        needed_columns = {*(self.formula.columns if self.formula and not self.formula.has_dot else self.features)}
+        if not needed_columns or self.former or not needed_columns <= {*names}:
             return tuple(name for name in names if name in self.drop)
-        used = {*self.known, *filter(IDENTIFIER.fullmatch, names if self.features else ())} - {*self.drop}
-        return tuple(name for name in names if name and name not in used)
+        used_columns = {*self.known, *filter(IDENTIFIER.fullmatch, names if self.features else ())} - {*self.drop}
+        return tuple(name for name in names if name and name not in used_columns)
 
     @property
     def wanted(self) -> tuple[str, ...]:
@@ -320,62 +330,73 @@ class Reading(NamedTuple):
 
     @property
     def known(self) -> list[str]:
-        """All names of columns that the caller has."""
-        named = (self.task, *self.targets, self.group, self.test, *self.drop, *self.text, *self.features, *self.names)
-        stored = self.stored.columns if self.stored else ()
+        """The names of all columns that the options, the stored schema or the formula mention."""
+        option_columns = (
+            self.task,
+            *self.targets,
+            self.group,
+            self.test,
+            *self.drop,
+            *self.text,
+            *self.features,
+            *self.names,
+        )
+        stored_columns = self.stored.columns if self.stored else ()
         predictors = self.formula.predictors if self.formula else ()
-        return [name for name in (*named, *self.row_values, *stored, *predictors) if name not in ("", NONE)]
+        return [
+            name for name in (*option_columns, *self.row_values, *stored_columns, *predictors) if name not in ("", NONE)
+        ]
 
 
 class Table(NamedTuple):
-    """The unchecked columns of a file or of one of its sheets, and the words for error messages."""
+    """The unchecked columns of a file or of one of its sheets, with their location for error messages."""
 
     file: str
     unit: str
-    """'array' or 'column'"""
+    """The word for an entry of ``columns``, which is 'array' for files of arrays and otherwise 'column'."""
     columns: Mapping[str, Any]
-    """arrays, with NaN where a number is missing; sparse rows; or ``Text``"""
+    """The columns by name. Each is an array with NaN for missing numbers, a sparse matrix or a ``Text``."""
     name: str = ""
-    """the task of all its rows, where the file or its place names one"""
+    """The task of all rows, if the file or its path names one."""
     part: str = ""
-    """where it is in the file, for a message: sheet 'North'"""
+    """The location of the table within its file for messages, such as ``sheet 'North'``."""
     number: int = 0
-    """its place among all tables of a run; ranks that share a table have the same"""
+    """The index of the table among all tables of a run. Ranks that share a table have the same index."""
     rank: int = -1
-    """the rank that tells the others about it; -1: one process has all tables"""
+    """The rank that reports on this table to the other ranks, or -1 if one process has all tables."""
     notes: tuple[str, ...] = ()
-    """what a reader may not expect"""
+    """Notes for the user on anything unexpected in the file."""
     lines: NDArray[np.int64] | None = None
-    """the rows of the file that it has; None: all"""
+    """The indices of the file's rows that the table holds, or None if it holds all rows."""
     dropped: tuple[str, ...] = ()
-    """columns of the file that were not kept"""
+    """The columns of the file that were not kept."""
     numbered: int = 0
-    """number of its columns, if it has no header"""
+    """The number of columns if the table has no header, and otherwise 0."""
     separator: str = ""
-    """between the cells of a text file"""
+    """The separator between the cells of a text file."""
     marks: Mapping[str, str] = MappingProxyType({})
-    """column -> the decimal marks that its numbers prove; under the empty name those of the whole table"""
+    """The decimal marks that each column's unambiguous numbers use. The empty key holds those of the whole table."""
     usual: str = ""
-    """the decimal mark of columns that prove none"""
+    """The default decimal mark, for columns whose numbers do not reveal one."""
     expected: str = ""
-    """the decimal mark that a trained model expects"""
+    """The decimal mark that a trained model expects."""
     categorical: tuple[str, ...] = ()
-    """columns that the file declares to be categories, although their cells may look like numbers"""
+    """The columns that the file declares to be categorical, although their cells may look like numbers."""
     orders: Mapping[str, tuple[str, ...]] = MappingProxyType({})
-    """column -> its categories in the order that a frame declares"""
+    """The categories of each column in the order that a data frame declares."""
     is_sheet: bool = False
     parsed_rows: int = 0
-    """the rows of a text, with the empty ones; the ``lines`` of a share do not count those of earlier shares"""
+    """The number of parsed text rows, including empty ones. The ``lines`` of a share omit earlier shares' rows."""
     has_text_target: bool = False
-    """whether a frame holds a target as strings, even if they look like numbers"""
+    """Whether a data frame holds a target as strings, even if they look like numbers."""
     ordered: tuple[str, ...] = ()
-    """columns whose categories have ranks, so that their order holds without a formula too"""
+    """The ordinal columns, whose order of categories applies even without a formula."""
     bare_gaps: bool = False
-    """whether its file tells the gap NA from the text "NA" by quotation marks"""
+    """Whether the file distinguishes the missing value NA from the text "NA" by quotation marks."""
     holds_codes: bool = False
-    """whether its format keeps labels apart from the cells, as Stata and SPSS do"""
+    """Whether the format stores labels separately from the cells, as Stata and SPSS do."""
     codebooks: Mapping[str, Codebook] = MappingProxyType({})
-    """column -> what the file declares about its codes"""
+    """The value labels and missing-value codes that the file declares for each column."""
 
     def get_codebook(self, name: str) -> Codebook:
         """Return the codebook of a column, which may be empty."""
@@ -383,17 +404,17 @@ class Table(NamedTuple):
 
     @property
     def place(self) -> str:
-        """The file, for a message."""
+        """The file and the part of it that holds the table, formatted for a message."""
         return f"{self.file!r}, {self.part}" if self.part else repr(self.file)
 
     def at(self, name: str, row: int | None = None) -> str:
-        """Return the place of a fault, for a message; rows count from 1 below the header."""
+        """Return the location of a column or a cell for a message. Rows count from 1 below the header."""
         if row is None:
             return f"{self.place}, {self.unit} {name!r}"
         return f"{self.place}, {self.unit} {name!r}, row {self._line(row)}"
 
     def row(self, row: int) -> str:
-        """Return the place of a whole row."""
+        """Return the location of a whole row for a message."""
         return f"{self.place}, row {self._line(row)}"
 
     def _line(self, row: int) -> int:
@@ -401,27 +422,29 @@ class Table(NamedTuple):
 
     @property
     def held(self) -> str:
-        """The names of its columns, for a message."""
+        """The names of the first columns, formatted for a message."""
         names = ", ".join(visible(name[:60]) for name in list(self.columns)[:20])
         return f"{names}, .." if len(self.columns) > 20 else names or "none"
 
     def get(self, name: str, role: str, hint: str = "") -> Any:
-        """Return a column; raise ConfigError if it is missing. ``role`` is the setting that names it, if one does."""
+        """Return a column; raise ConfigError if it is missing. ``role`` is the setting that names it, if any."""
         if name in self.columns:
             return self.columns[name]
-        near = get_close_matches(name, list(self.columns)[:2000], n=1)
-        near = near or [one for one in self.columns if one.startswith(f"{name}+")]
-        guess = f" Did you mean {near[0]!r}?" if near else hint
-        way = "Add it, or correct its name."
+        close_matches = get_close_matches(name, list(self.columns)[:2000], n=1)
+        close_matches = close_matches or [
+            column_name for column_name in self.columns if column_name.startswith(f"{name}+")
+        ]
+        guess = f" Did you mean {close_matches[0]!r}?" if close_matches else hint
+        advice = "Add it, or correct its name."
         if role:
-            way = advise(f"data.{role}", "NAME", f"Name the {role} with {{}}.") or way
-        if role in ("target", "drop", "text") and near and "+" in near[0]:
-            way = advise(f"data.{role}", (near[0],), "A + joins names, so write {}.")
+            advice = advise(f"data.{role}", "NAME", f"Name the {role} with {{}}.") or advice
+        if role in ("target", "drop", "text") and close_matches and "+" in close_matches[0]:
+            advice = advise(f"data.{role}", (close_matches[0],), "A + joins names, so write {}.")
         elif role in ("drop", "text"):
-            way = advise(f"data.{role}", None, "Correct the setting {}.")
+            advice = advise(f"data.{role}", None, "Correct the setting {}.")
         # A table without a header has cells in place of names, so the summary lists none.
         fault = f"{self.place} has no {self.unit} {name!r}."
-        error = TableError(fault + guess + f" It has: {self.held}. " + way, f"{fault} " + way)
+        error = TableError(fault + guess + f" It has: {self.held}. " + advice, f"{fault} " + advice)
         error._unknown_name = (name, tuple(self.columns))
         raise error
 
@@ -434,12 +457,15 @@ class Table(NamedTuple):
             raise ConfigError(f"{self.at(name)} holds {column.dtype}. Give names or numbers.")
         return Text.of(column)
 
-    def only(self, kept: Mask) -> Table:
-        """Return some of the rows."""
-        if kept.all():
+    def only(self, row_mask: Mask) -> Table:
+        """Return the table with only the rows of a mask."""
+        if row_mask.all():
             return self
-        rows = np.flatnonzero(kept)
-        columns = {name: one[rows] if one.shape[:1] == kept.shape else one for name, one in self.columns.items()}
+        rows = np.flatnonzero(row_mask)
+        columns = {
+            name: column[rows] if column.shape[:1] == row_mask.shape else column
+            for name, column in self.columns.items()
+        }
         return self._replace(columns=columns, lines=rows if self.lines is None else self.lines[rows])
 
     def sites(self, how: Reading) -> Text:
@@ -448,22 +474,26 @@ class Table(NamedTuple):
             return self.text(how.task)
         return Text.repeated(self.name, len(self.columns[how.targets[0]]))
 
-    def kept(self, how: Reading) -> Table:
-        """Return the rows of the tasks that ``how.keep`` chooses; all, if no column names them."""
-        return self.only(self.text(how.task).where(how.keep)) if how.keep and how.task in self.columns else self
+    def kept(self, options: Reading) -> Table:
+        """Return the rows of the tasks that ``options.keep`` accepts, or all rows if the table has no task column."""
+        return (
+            self.only(self.text(options.task).where(options.keep))
+            if options.keep and options.task in self.columns
+            else self
+        )
 
-    def renamed(self, wanted: Iterable[str], rules: Rules = Rules()) -> Table:
-        """Return the table with the ``wanted`` spellings of its names."""
-        new = rules.match_names(self.columns, wanted)
-        if not new:
+    def renamed(self, wanted_names: Iterable[str], rules: Rules = Rules()) -> Table:
+        """Return the table with each column renamed to the wanted name of which it is a variant spelling."""
+        new_names = rules.match_names(self.columns, wanted_names)
+        if not new_names:
             return self
-        columns = {new.get(name, name): column for name, column in self.columns.items()}
-        codebooks = {new.get(name, name): book for name, book in self.codebooks.items()}
+        columns = {new_names.get(name, name): column for name, column in self.columns.items()}
+        codebooks = {new_names.get(name, name): book for name, book in self.codebooks.items()}
         return self._replace(columns=columns, codebooks=codebooks)
 
 
 def concatenate_tables(tables: list[Table]) -> Table:
-    """Return the rows of tables one below the other, under the name of the first; they must have the same columns."""
+    """Return the concatenated rows of tables that have the same columns, with the metadata of the first table."""
     first = tables[0]
     for table in tables:
         if table.columns.keys() != first.columns.keys():
@@ -475,35 +505,45 @@ def concatenate_tables(tables: list[Table]) -> Table:
 
 @lru_cache(1024)
 def name_key(name: str) -> str:
-    """Return what the spellings of a column's name have in common: Patient Id is patient_id."""
+    """Return a key that is equal for all spellings of a column name, such as ``Patient Id`` and ``patient_id``."""
     return folded(tidy(name).replace("_", " "))
 
 
 def task_key(name: str) -> str:
-    """Return the same of a task: frames and spreadsheets turn 1 into 1.0, but 001 is not 1."""
+    """Return a key that is equal for all spellings of a task name.
+
+    Data frames and spreadsheets turn 1 into 1.0, so these two match, but 001 differs from 1.
+    """
     return folded(re.sub(r"^(-?\d+)[.,]0+$", r"\1", name))
 
 
-def matched(names: Collection[str], wanted: Iterable[str]) -> dict[str, str]:
-    """Return, for names that differ from a missing ``wanted`` one only in their spelling, that one."""
-    present = set(names)
-    asked = dict.fromkeys(wanted)
-    missing = [name for name in asked if name not in present]
-    spare = dict[str, list[str]]()
-    for name in names if missing else ():
-        if name and name not in asked:
-            spare.setdefault(name_key(name), []).append(name)
-    return {spare[key][0]: name for name in missing if len(spare.get(key := name_key(name), ())) == 1}
+def matched(names: Collection[str], wanted_names: Iterable[str]) -> dict[str, str]:
+    """Return a mapping from variant spellings among ``names`` to the wanted names.
+
+    A wanted name is matched only if it is missing and has exactly one variant.
+    """
+    existing_names = set(names)
+    distinct_wanted_names = dict.fromkeys(wanted_names)
+    missing_names = [name for name in distinct_wanted_names if name not in existing_names]
+    candidates_by_key = dict[str, list[str]]()
+    for name in names if missing_names else ():
+        if name and name not in distinct_wanted_names:
+            candidates_by_key.setdefault(name_key(name), []).append(name)
+    return {
+        candidates_by_key[key][0]: name
+        for name in missing_names
+        if len(candidates_by_key.get(key := name_key(name), ())) == 1
+    }
 
 
-def unreadable(source: str, error: BaseException, way: str) -> ConfigError:
-    """Return the error for a file that a library has refused; a broken one can make it raise nearly anything."""
+def unreadable(source: str, error: BaseException, advice: str) -> ConfigError:
+    """Return the error for a file that a library has failed to read. A broken file can cause nearly any exception."""
     if isinstance(error, ConfigError):
         return error
-    why = visible(" ".join(str(error).split())[:300]).rstrip(".") or type(error).__name__
+    reason = visible(" ".join(str(error).split())[:300]).rstrip(".") or type(error).__name__
     if isinstance(error, MemoryError) or _NO_MEMORY.search(str(error)):
         return ConfigError(
-            f"{source} does not fit into memory: {why}. Give the job more memory, divide the tasks among machines, or "
-            "leave out columns" + advise("data.drop", None, " with {}") + "."
+            f"{source} does not fit into memory: {reason}. Give the job more memory, divide the tasks among machines, "
+            f"or leave out columns" + advise("data.drop", None, " with {}") + "."
         )
-    return ConfigError(f"{source} cannot be read: {why}. {way}")
+    return ConfigError(f"{source} cannot be read: {reason}. {advice}")

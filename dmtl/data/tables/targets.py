@@ -1,4 +1,4 @@
-"""Whether the targets of all ranks are classes or quantities, and their values."""
+"""Deciding whether the targets of all ranks are classes or quantities, and reading their values."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from dmtl.data.tables.table import Reading, Table, Text, shown
 __all__ = ["Asked", "Targets", "describe_classes", "targets"]
 
 MANY = 10
-"""More different whole numbers than this are quantities, not classes."""
+"""A target with more distinct integers than this holds quantities and not classes."""
 MOST_CLASSES = 100
-"""More different texts than this are names, not classes."""
+"""A target with more distinct texts than this holds names and not classes."""
 
 
 class Asked(NamedTuple):
-    """The settings of ``data.File`` about targets."""
+    """The settings of ``data.File`` that concern the targets. ``place`` describes the target for error messages."""
 
     place: str
     kind: str
@@ -55,103 +55,124 @@ class Targets(NamedTuple):
     """The targets of the tables of this process."""
 
     y: list[list[Vec]]
-    """For each table and target, (m,) quantities or numbers of classes; NaN where a row has none."""
+    """For each table and target, the quantities or class indices (m,), with NaN for missing targets."""
     classes: tuple[str, ...]
     notes: list[str]
-    """The last one says why they are classes or not."""
+    """Notes for the user, of which the last says why the targets are classes or quantities."""
     are_shares: bool = False
-    """Whether ``y`` holds the share of the second of two classes."""
+    """Whether ``y`` holds the proportion of the second of two classes."""
 
 
 class _Values(msgspec.Struct, frozen=True):
-    """What a table tells of its targets: their different values only if these can be classes."""
+    """The report of one table on its targets, which lists their distinct values only if these can be classes.
+
+    ``many`` says that there are too many distinct values for classes, and ``gaps`` counts the missing targets.
+    """
 
     numbers: list[float] = []
     texts: list[str] = []
     many: bool = False
     fractions: bool = False
     decimals: bool = False
-    """Whether their type has decimals."""
+    """Whether the targets have a floating-point type."""
     gaps: int = 0
     withheld: bool = False
-    """Whether some values are too rare to be told."""
+    """Whether some values are too rare to be disclosed."""
     spellings: list[tuple[float, str]] = []
-    """How its cells spell the ``numbers``, if they are texts such as 01."""
+    """The spellings of the ``numbers`` in the cells, if they are texts such as 01."""
 
 
 class _Unnamed(msgspec.Struct, frozen=True):
-    """What a table tells of its rare values that no site has named."""
+    """The report of one table on its rare target values, which no site has disclosed.
+
+    ``values`` and ``rows`` count these values and their rows, and ``all_rows`` counts all rows with a target.
+    """
 
     place: str
     values: int
     rows: int
     all_rows: int
     codes: bool
-    """Whether they are 0 or 1, or numbers of the classes that were asked for."""
+    """Whether all rare values are 0 or 1, or indices of the requested classes."""
 
 
-def targets(sources: Sources, agreement: Agreed, how: Reading, asked: Asked) -> Targets:
-    """Return the targets; raise ConfigError where they are not what was asked for. All ranks call it."""
-    if asked.stored:
-        codes = agreement.schema.get_codebook(how.targets[0]).levels or asked.stored
-        y = [[_read_stored_classes(table, name, how, codes) for name in how.targets] for table in agreement.tables]
-        return Targets(y, asked.stored, [describe_classes(how, asked.stored, len(asked.stored))])
-    reader = _TargetReader(sources, agreement, how, asked)
+def targets(sources: Sources, agreement: Agreed, options: Reading, target_options: Asked) -> Targets:
+    """Return the targets as classes or quantities; raise ConfigError if they are not of the requested kind.
+
+    All ranks must call this function.
+    """
+    if target_options.stored:
+        codes = agreement.schema.get_codebook(options.targets[0]).levels or target_options.stored
+        y = [
+            [_read_stored_classes(table, name, options, codes) for name in options.targets]
+            for table in agreement.tables
+        ]
+        return Targets(
+            y, target_options.stored, [describe_classes(options, target_options.stored, len(target_options.stored))]
+        )
+    reader = _TargetReader(sources, agreement, options, target_options)
     answers = reader.ask_values()
     result = reader.read_texts(answers) if reader.is_text else reader.read_numbers(answers)
-    if gaps := sum(answer.gaps for answer in answers):
-        result.notes.insert(0, f"rows without a target, which are left out: {gaps}")
+    if missing_count := sum(answer.gaps for answer in answers):
+        result.notes.insert(0, f"rows without a target, which are left out: {missing_count}")
     return result
 
 
 class _TargetReader:
-    """The target columns of this process, as texts or as numbers, and the questions that decide on their classes."""
+    """A reader of the local target columns that agrees with the other ranks on whether they hold classes."""
 
-    def __init__(self, sources: Sources, agreement: Agreed, how: Reading, asked: Asked) -> None:
+    def __init__(self, sources: Sources, agreement: Agreed, options: Reading, target_options: Asked) -> None:
         self._sources = sources
         self._tables = agreement.tables
-        self._how = how
-        is_open = not (asked.numbers or asked.only_two_classes or how.loss in ("least-squares", *COUNT_LOSSES))
-        if is_open and all(name in agreement.labelled and not agreement.counts[name].fractions for name in how.targets):
-            asked = asked._replace(kind="classes")
-        self._asked = asked
-        self._counts = [agreement.counts[name] for name in how.targets]
-        self._is_padded = how.by_codes and any(count.padded for count in self._counts)
-        measures = {agreement.schema.get_codebook(name).measure for name in how.targets}
-        self._is_scale = measures == {"scale"} and not how.loss
+        self._how = options
+        is_open = not (
+            target_options.numbers
+            or target_options.only_two_classes
+            or options.loss in ("least-squares", *COUNT_LOSSES)
+        )
+        if is_open and all(
+            name in agreement.labelled and not agreement.counts[name].fractions for name in options.targets
+        ):
+            target_options = target_options._replace(kind="classes")
+        self._asked = target_options
+        self._counts = [agreement.counts[name] for name in options.targets]
+        self._is_padded = options.by_codes and any(count.padded for count in self._counts)
+        measures = {agreement.schema.get_codebook(name).measure for name in options.targets}
+        self._is_scale = measures == {"scale"} and not options.loss
         self._is_nominal = measures == {"nominal"} or self._is_padded
-        self.is_text = _are_texts(self._counts, how, asked)
-        self._limit = _most_classes(self.is_text, asked)
+        self.is_text = _are_texts(self._counts, options, target_options)
+        self._limit = _most_classes(self.is_text, target_options)
         self._columns = {
-            id(table): [_read_column(table, name, how, self.is_text) for name in how.targets] for table in self._tables
+            id(table): [_read_column(table, name, options, self.is_text) for name in options.targets]
+            for table in self._tables
         }
 
     def ask_values(self) -> list[_Values]:
-        """Return what each table of the run tells of its targets."""
+        """Return the report of each table of the run on its targets."""
         return self._sources.ask("targets", self._tables, self._tell_values, _Values)
 
     def read_texts(self, answers: Sequence[_Values]) -> Targets:
-        """Return texts as classes."""
-        how = self._how
+        """Return text targets as classes."""
+        options = self._how
         names = sorted({name for answer in answers for name in answer.texts})
         self._check_texts(names)
-        if unnamed := self._ask_unnamed(answers, names):
+        if rare_reports := self._ask_unnamed(answers, names):
             raise self._rare_class_error(
-                unnamed[0], advise("data.classes", "N", "Code the classes as 0, 1 .. and give {}")
+                rare_reports[0], advise("data.classes", "N", "Code the classes as 0, 1 .. and give {}")
             )
         classes = _name_classes(names, self._asked, self._limit)
-        without_rows = how.rules.texts_without_class
-        index = {name: float(number) for number, name in enumerate(names) if name not in without_rows}
-        y = [self._number_texts(table, index) for table in self._tables]
+        excluded_texts = options.rules.texts_without_class
+        index_by_class = {name: float(number) for number, name in enumerate(names) if name not in excluded_texts}
+        y = [self._number_texts(table, index_by_class) for table in self._tables]
         gap_words = [word for word in ("NA", "None") if word in names][:1]
         notes = [
-            f"{word} is a class" + advise("data.gaps", (*how.gaps, word), "; {} makes it a missing value")
+            f"{word} is a class" + advise("data.gaps", (*options.gaps, word), "; {} makes it a missing value")
             for word in gap_words
         ]
-        return Targets(y, classes, [*notes, describe_classes(how, classes, len(names))])
+        return Targets(y, classes, [*notes, describe_classes(options, classes, len(names))])
 
     def read_numbers(self, answers: Sequence[_Values]) -> Targets:
-        """Return numbers as quantities, or as classes if they are few and whole."""
+        """Return numeric targets as quantities, or as classes if they are a few distinct integers."""
         if self._asked.numbers:
             return self._as_quantities("is read as numbers")
         if any(answer.fractions for answer in answers):
@@ -168,12 +189,12 @@ class _TargetReader:
             return self._as_quantities("has one value: quantities, not classes")
         looks_like_scale = self._asked.kind == "scales" and not self._is_nominal and _are_on_a_scale(values)
         if looks_like_scale or (self._is_scale and len(values) > 2):
-            as_classes = advise("loss", "softmax", " ({} takes them as classes)")
-            return self._as_quantities("has a few whole numbers that are taken as quantities" + as_classes)
+            advice = advise("loss", "softmax", " ({} takes them as classes)")
+            return self._as_quantities("has a few whole numbers that are taken as quantities" + advice)
         return self._as_classes(values, answers)
 
     def _count_values(self, table: Table) -> tuple[list[Any], list[int]]:
-        """Return the different targets of a table, in order, and the number of rows of each."""
+        """Return the sorted distinct targets of a table, and the number of rows that have each."""
         columns = self._columns[id(table)]
         if self.is_text:
             column = Text.joined(columns)
@@ -186,24 +207,28 @@ class _TargetReader:
 
     def _tell_values(self, table: Table) -> _Values:
         columns = self._columns[id(table)]
-        gaps = sum(int(np.count_nonzero(_find_gaps(column))) for column in columns)
+        missing_count = sum(int(np.count_nonzero(_find_gaps(column))) for column in columns)
         if not self.is_text and any((column % 1 > 0).any() for column in columns):
-            return _Values(fractions=True, gaps=gaps)
+            return _Values(fractions=True, gaps=missing_count)
         values, counts = self._count_values(table)
         if not self.is_text and len(values) > self._limit:
-            return _Values(many=True, gaps=gaps)
-        frequent = self._sources.gate.select_frequent(values, counts)
-        withheld = len(frequent) < len(values)
+            return _Values(many=True, gaps=missing_count)
+        frequent_values = self._sources.gate.select_frequent(values, counts)
+        has_rare_values = len(frequent_values) < len(values)
         if self.is_text:
-            return _Values(texts=frequent[: self._limit + 1], gaps=gaps, withheld=withheld)
+            return _Values(texts=frequent_values[: self._limit + 1], gaps=missing_count, withheld=has_rare_values)
         types = [getattr(table.columns[name], "dtype", np.dtype(float)) for name in self._how.targets]
-        decimals = any(dtype.kind == "f" for dtype in types)
+        has_float_type = any(dtype.kind == "f" for dtype in types)
         return _Values(
-            frequent, decimals=decimals, gaps=gaps, withheld=withheld, spellings=self._spell(table, frequent)
+            frequent_values,
+            decimals=has_float_type,
+            gaps=missing_count,
+            withheld=has_rare_values,
+            spellings=self._spell(table, frequent_values),
         )
 
     def _spell(self, table: Table, values: Collection[float]) -> list[tuple[float, str]]:
-        """Return the cells that spell some values, where they are strings of a frame or have leading zeros."""
+        """Return the spellings of some values, if the cells are strings of a data frame or have leading zeros."""
         if not (self._is_padded or (table.has_text_target and self._how.by_codes)):
             return []
         spellings = []
@@ -213,39 +238,49 @@ class _TargetReader:
             spellings += [(float(numbers[row]), column.cell(row)) for row in rows if numbers[row] in values]
         return spellings
 
-    def _ask_unnamed(self, answers: Sequence[_Values], named: Collection[Any]) -> list[_Unnamed]:
-        """Return the answers of all tables, that with most values first; none if all values are ``named``."""
-        if not any(answer.withheld for answer in answers):
+    def _ask_unnamed(self, answers: Sequence[_Values], disclosed_values: Collection[Any]) -> list[_Unnamed]:
+        """Return the reports of all tables on their undisclosed values, the table with the most such values first.
+
+        The list is empty if all values are among the ``disclosed_values``.
+        """
+        if not any(report_rare_values.withheld for report_rare_values in answers):
             return []
         codes = range(max(self._asked.classes, 2))
 
-        def answer(table: Table) -> _Unnamed:
+        def report_rare_values(table: Table) -> _Unnamed:
             values, counts = self._count_values(table)
-            unnamed = {value: count for value, count in zip(values, counts, strict=True) if value not in named}
-            are_codes = all(value in codes for value in unnamed)
-            return _Unnamed(self._sources.who(table), len(unnamed), sum(unnamed.values()), sum(counts), are_codes)
+            rare_counts = {
+                value: count for value, count in zip(values, counts, strict=True) if value not in disclosed_values
+            }
+            has_only_codes = all(value in codes for value in rare_counts)
+            return _Unnamed(
+                self._sources.who(table), len(rare_counts), sum(rare_counts.values()), sum(counts), has_only_codes
+            )
 
-        unnamed = self._sources.ask("rare targets", self._tables, answer, _Unnamed)
+        unnamed = self._sources.ask("rare targets", self._tables, report_rare_values, _Unnamed)
         return sorted(unnamed, key=lambda table: -table.values) if any(table.values for table in unnamed) else []
 
     def _agree_on_values(self, answers: Sequence[_Values]) -> list[float] | None:
-        """Return the different whole numbers of all tables, in order; None if they are too many for classes."""
+        """Return the sorted distinct integers of all tables, or None if there are too many for classes."""
         values = {number for answer in answers for number in answer.numbers}
         if len(values) > self._limit or any(answer.many for answer in answers):
             return None
-        unnamed = self._ask_unnamed(answers, values)
-        return self._with_unnamed(values, unnamed) if unnamed else sorted(values)
+        rare_reports = self._ask_unnamed(answers, values)
+        return self._with_unnamed(values, rare_reports) if rare_reports else sorted(values)
 
-    def _with_unnamed(self, values: set[float], unnamed: Sequence[_Unnamed]) -> list[float] | None:
-        """Return the same where tables have rare values too; raise ConfigError if these may be further classes."""
+    def _with_unnamed(self, values: set[float], rare_reports: Sequence[_Unnamed]) -> list[float] | None:
+        """Return the class values if all values, including rare ones, are class indices, or None for quantities.
+
+        Raise ConfigError if the rare values may be further classes.
+        """
         codes = {*map(float, range(max(self._asked.classes, 2)))}
-        if values <= codes and all(table.codes for table in unnamed):
+        if values <= codes and all(table.codes for table in rare_reports):
             return sorted(codes)
-        mostly_unnamed = 2 * sum(table.rows for table in unnamed) > sum(table.all_rows for table in unnamed)
-        if not self._asked.named and (mostly_unnamed or len(values) + unnamed[0].values > self._limit):
+        is_mostly_rare = 2 * sum(table.rows for table in rare_reports) > sum(table.all_rows for table in rare_reports)
+        if not self._asked.named and (is_mostly_rare or len(values) + rare_reports[0].values > self._limit):
             return None
-        as_classes = advise("data.classes", "N", ", or {} for the classes 0 .. N - 1")
-        raise self._rare_class_error(unnamed[0], advise("data.target_kind", "numbers", "Give {}") + as_classes)
+        classes_advice = advise("data.classes", "N", ", or {} for the classes 0 .. N - 1")
+        raise self._rare_class_error(rare_reports[0], advise("data.target_kind", "numbers", "Give {}") + classes_advice)
 
     def _rare_class_error(self, table: _Unnamed, advice: str) -> SharedError:
         return SharedError(
@@ -264,16 +299,16 @@ class _TargetReader:
             and are_quantities({*names}, self._counts[0])
         ):
             for table in self._tables:
-                as_numbers(table, target, self._how)  # raises, and names the cell
+                as_numbers(table, target, self._how)  # This raises an error that names the cell.
         if self._asked.numbers:
             example = f", such as {shown(names[0])}," if names else ","
             raise SharedError(f"{self._asked.place} holds text{example} and numbers were asked for. Convert it.")
 
-    def _number_texts(self, table: Table, index: Mapping[str, float]) -> list[Vec]:
+    def _number_texts(self, table: Table, index_by_class: Mapping[str, float]) -> list[Vec]:
         y = []
         for name, column in zip(self._how.targets, self._columns[id(table)], strict=True):
-            check_distinct(table, name, column, index, self._how)
-            y.append(np.array([index.get(value, np.nan) for value in column.values])[column.codes])
+            check_distinct(table, name, column, index_by_class, self._how)
+            y.append(np.array([index_by_class.get(value, np.nan) for value in column.values])[column.codes])
         return y
 
     def _refuse_fractions_as_classes(self) -> None:
@@ -290,17 +325,17 @@ class _TargetReader:
         return Targets([*self._columns.values()], (), [f"{'+'.join(self._how.targets)!r} " + reason])
 
     def _as_classes(self, values: Sequence[float] | None, answers: Sequence[_Values]) -> Targets:
-        """Return whole numbers as classes; ``values`` are the different ones, or None for too many."""
+        """Return integer targets as classes. ``values`` holds the distinct integers, or None if there are too many."""
         if values is None:
             raise _class_count_error(self._asked, f"above {self._limit}", too_many=True)
         y = [*self._columns.values()]
-        count = self._asked.classes
-        written = _merge_spellings(answers)
-        are_truths = not any(cells.numbers for cells in self._counts)
-        if values and not are_truths and 0 <= values[0] <= values[-1] < count:
-            reason = f"{'+'.join(self._how.targets)!r} has {count} classes, as asked"
-            return Targets(y, tuple(written.get(value, str(value)) for value in range(count)), [reason])
-        names = [written.get(value, str(bool(value) if are_truths else int(value))) for value in values]
+        class_count = self._asked.classes
+        spellings = _merge_spellings(answers)
+        is_boolean = not any(cells.numbers for cells in self._counts)
+        if values and not is_boolean and 0 <= values[0] <= values[-1] < class_count:
+            reason = f"{'+'.join(self._how.targets)!r} has {class_count} classes, as asked"
+            return Targets(y, tuple(spellings.get(value, str(value)) for value in range(class_count)), [reason])
+        names = [spellings.get(value, str(bool(value) if is_boolean else int(value))) for value in values]
         classes = _name_classes(names, self._asked, self._limit)
         y = [[np.where(np.isnan(part), np.nan, np.searchsorted(values, part)) for part in parts] for parts in y]
         notes = [describe_classes(self._how, classes, len(values))]
@@ -318,35 +353,37 @@ def _merge_spellings(answers: Sequence[_Values]) -> dict[float, str]:
     return {value: visible(text) for value, text in pairs if float(plain(text, kind_of(text), ".")) == value}
 
 
-def _are_texts(counts: Sequence[Seen], how: Reading, asked: Asked) -> bool:
+def _are_texts(counts: Sequence[Seen], options: Reading, target_options: Asked) -> bool:
     """Return whether the targets are read as texts; raise ConfigError if only some of them are texts."""
-    textual = [may_be_text(count, how) or (asked.named and count.texts > 0) for count in counts]
+    text_flags = [may_be_text(count, options) or (target_options.named and count.texts > 0) for count in counts]
     has_mistakes = any(count.texts and count.numbers for count in counts)
-    if any(textual) != all(textual) and not has_mistakes:
-        raise SharedError(f"{asked.place}: some targets are text and others numbers. Give targets of one kind.")
-    return all(textual) and not (asked.numbers and any(count.numbers for count in counts))
+    if any(text_flags) != all(text_flags) and not has_mistakes:
+        raise SharedError(
+            f"{target_options.place}: some targets are text and others numbers. Give targets of one kind."
+        )
+    return all(text_flags) and not (target_options.numbers and any(count.numbers for count in counts))
 
 
 def _are_on_a_scale(values: Sequence[float]) -> bool:
-    """Return whether more than two ascending whole numbers are such as 60, 70, 80 or ratings 1 to 5, and no codes."""
+    """Return whether more than two ascending integers look like a scale (60, 70, 80, or 1 to 5) and not like codes."""
     is_rating = values[0] == 1 and len(values) >= 5
     return len(values) > 2 and (is_rating or values[0] not in (0, 1) or values[-1] - values[0] >= len(values))
 
 
-def _most_classes(is_text: bool, asked: Asked) -> int:
-    if asked.only_two_classes and not is_text:
+def _most_classes(is_text: bool, target_options: Asked) -> int:
+    if target_options.only_two_classes and not is_text:
         return 2
-    if is_text or asked.named or asked.by_type:
-        return max(MOST_CLASSES, asked.classes)
-    return 0 if asked.numbers else MANY
+    if is_text or target_options.named or target_options.by_type:
+        return max(MOST_CLASSES, target_options.classes)
+    return 0 if target_options.numbers else MANY
 
 
-def _read_column(table: Table, name: str, how: Reading, as_text: bool) -> Any:
-    """Return a target as text or as numbers; raise ConfigError where it is infinite, or missing and needed."""
-    column: Any = as_names(table, name, how) if as_text else as_numbers(table, name, how)
+def _read_column(table: Table, name: str, options: Reading, as_text: bool) -> Any:
+    """Return a target as text or as numbers; raise ConfigError if a value is infinite, or missing but required."""
+    column: Any = as_names(table, name, options) if as_text else as_numbers(table, name, options)
     if not as_text and np.isinf(column).any():
         raise TableError(f"{table.at(name, int(np.isinf(column).argmax()))} is infinite. Give a finite number.")
-    if len(how.targets) == 1 and not how.fill and (gaps := _find_gaps(column)).any():
+    if len(options.targets) == 1 and not options.fill and (gaps := _find_gaps(column)).any():
         row = int(gaps.argmax())
         cell = Text.of(table.columns[name][row : row + 1]).cell(0)
         fault = f"{table.at(name, row)} has no value"
@@ -355,43 +392,44 @@ def _read_column(table: Table, name: str, how: Reading, as_text: bool) -> Any:
     return column
 
 
-def _read_stored_classes(table: Table, name: str, how: Reading, classes: Sequence[str]) -> Vec:
-    """Return the number of each row's class among those of an earlier run; raise ConfigError for another class."""
-    column = _read_column(table, name, how, as_text=True)
-    by_likeness = {likeness(text): float(number) for number, text in enumerate(classes)}
-    index = {value: by_likeness[likeness(value)] for value in column.values if likeness(value) in by_likeness}
-    index |= {text: float(number) for number, text in enumerate(classes)} | {"": np.nan}
-    if not (known := column.where(index.__contains__)).all():
-        row = int(known.argmin())
+def _read_stored_classes(table: Table, name: str, options: Reading, classes: Sequence[str]) -> Vec:
+    """Return the index of each row's class among the classes of an earlier run; raise ConfigError for a new class."""
+    column = _read_column(table, name, options, as_text=True)
+    index_by_key = {likeness(text): float(number) for number, text in enumerate(classes)}
+    index_by_text = {value: index_by_key[likeness(value)] for value in column.values if likeness(value) in index_by_key}
+    index_by_text |= {text: float(number) for number, text in enumerate(classes)} | {"": np.nan}
+    if not (is_known := column.where(index_by_text.__contains__)).all():
+        row = int(is_known.argmin())
         advice = f"a class that the earlier run had not. Allowed: {visible(', '.join(classes[:10]))}."
         raise TableError(
             f"{table.at(name, row)} is {shown(column.cell(row))}, {advice}", f"{table.at(name, row)} is {advice}"
         )
-    numbers: Vec = np.array([index[value] for value in column.values])[column.codes]
-    return numbers
+    class_indices: Vec = np.array([index_by_text[value] for value in column.values])[column.codes]
+    return class_indices
 
 
 def _find_gaps(column: Any) -> Mask:
     return ~column.where(bool) if isinstance(column, Text) else np.isnan(column)
 
 
-def _name_classes(names: Sequence[str], asked: Asked, limit: int) -> tuple[str, ...]:
+def _name_classes(names: Sequence[str], target_options: Asked, limit: int) -> tuple[str, ...]:
     """Return the names of the classes; raise ConfigError if there are too few or too many."""
-    most = asked.classes if asked.classes > 0 else MOST_CLASSES
-    if not 2 <= len(names) <= most:
+    max_classes = target_options.classes if target_options.classes > 0 else MOST_CLASSES
+    if not 2 <= len(names) <= max_classes:
         count = f"above {limit}" if len(names) > limit else str(len(names))
-        raise _class_count_error(asked, count, too_many=len(names) > most)
-    return (*names, *(f"class {number}" for number in range(len(names), asked.classes)))
+        raise _class_count_error(target_options, count, too_many=len(names) > max_classes)
+    return (*names, *(f"class {number}" for number in range(len(names), target_options.classes)))
 
 
-def _class_count_error(asked: Asked, count: str, too_many: bool) -> SharedError:
-    most = asked.classes if asked.classes > 0 else MOST_CLASSES
+def _class_count_error(target_options: Asked, count: str, too_many: bool) -> SharedError:
+    max_classes = target_options.classes if target_options.classes > 0 else MOST_CLASSES
     advice = advise("data.classes", "N", " Give {} for more.") if too_many else ""
     return SharedError(
-        f"{asked.place}: the number of different values is {count}; allowed are 2 to {most} classes." + advice
+        f"{target_options.place}: the number of different values is {count}; allowed are 2 to {max_classes} classes."
+        + advice
     )
 
 
-def describe_classes(how: Reading, classes: Sequence[str], count: int) -> str:
+def describe_classes(options: Reading, classes: Sequence[str], count: int) -> str:
     """Return the note that lists the classes."""
-    return visible(f"{'+'.join(how.targets)!r} has {count} classes: {', '.join(classes[:10])}")
+    return visible(f"{'+'.join(options.targets)!r} has {count} classes: {', '.join(classes[:10])}")

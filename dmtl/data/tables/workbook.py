@@ -1,4 +1,4 @@
-"""Excel workbooks. Each sheet is written as text and read as a text file is, with its titles and totals."""
+"""Reading Excel workbooks. Each sheet is converted to text and parsed like a text file, with its titles and totals."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ from dmtl.data.tables.table import Reading, Table, name_key, unreadable
 __all__ = ["read_workbook"]
 
 ROWS = 2**20
-"""of a sheet of Excel"""
+"""The largest number of rows in an Excel sheet."""
 TOP = 40
-"""rows among which the header is"""
+"""The number of leading rows that are searched for the header."""
 _MERGED = re.compile(rb'mergeCell ref="([A-Z]{1,3})(\d{1,7}):([A-Z]{1,3})(\d{1,7})"')
 
 
@@ -42,65 +42,71 @@ class _Merge(NamedTuple):
 class _Sheet(NamedTuple):
     text: str
     top: list[set[str]]
-    """the cells of its first rows, as names"""
+    """The cells of each of the first rows, normalised as column names."""
     numbers: int
-    """among them"""
+    """The number of numeric cells in the first rows."""
 
 
-def read_workbook(path: Path, how: Reading) -> list[Table]:
-    """Return the sheets that have the wanted columns; if there are several, each is named as its task."""
-    sheets, hidden = _read_sheets(path, how.sheet, how.model.sheet if how.model else "")
+def read_workbook(path: Path, options: Reading) -> list[Table]:
+    """Return a table for each sheet that has the wanted columns. With several, each sheet's name is its task."""
+    sheets, hidden_sheets = _read_sheets(path, options.sheet, options.model.sheet if options.model else "")
     if not sheets:
         raise ConfigError(f"{str(path)!r} has no rows.")
-    wanted = {*map(name_key, how.wanted)}
-    header = _find_header(sheets.values(), wanted)
+    wanted_names = {*map(name_key, options.wanted)}
+    header = _find_header(sheets.values(), wanted_names)
 
     def is_header(row: set[str]) -> bool:
-        # A sheet that lacks only the wanted column is a fault, and one that explains a column in each row is none.
-        return 2 * len(row & header) > len(header) or (len(row & header) > 1 and bool(row & wanted))
+        # A sheet that lacks only the wanted column is read and then refused, but a sheet that explains one column in
+        # each row is skipped.
+        return 2 * len(row & header) > len(header) or (len(row & header) > 1 and bool(row & wanted_names))
 
-    chosen = [name for name, sheet in sheets.items() if not header or any(map(is_header, sheet.top))]
-    others = [*hidden, *(name for name in sheets if name not in chosen)]
-    notes = [f"sheet {name!r} is hidden or has other columns, and is left out" for name in others]
-    if len(chosen) > 1 and name_key(how.task) in header:
-        choice = advise("data.sheet", "NAME", "; {} chooses one")
-        notes.append(f"the rows of {len(chosen)} sheets are read as one table{choice}")
+    data_sheets = [name for name, sheet in sheets.items() if not header or any(map(is_header, sheet.top))]
+    skipped_sheets = [*hidden_sheets, *(name for name in sheets if name not in data_sheets)]
+    notes = [f"sheet {name!r} is hidden or has other columns, and is left out" for name in skipped_sheets]
+    if len(data_sheets) > 1 and name_key(options.task) in header:
+        advice = advise("data.sheet", "NAME", "; {} chooses one")
+        notes.append(f"the rows of {len(data_sheets)} sheets are read as one table{advice}")
     tables = list[Table]()
-    for name in chosen:
-        task = tidy(name) if len(chosen) > 1 else ""
-        empty = Table(str(path), "column", {}, task, f"sheet {name!r}", is_sheet=True)
-        table = parsed(empty, partial(StringIO, sheets[name].text), how, ",")
+    for name in data_sheets:
+        task = tidy(name) if len(data_sheets) > 1 else ""
+        empty_table = Table(str(path), "column", {}, task, f"sheet {name!r}", is_sheet=True)
+        table = parsed(empty_table, partial(StringIO, sheets[name].text), options, ",")
         tables.append(table._replace(notes=(*table.notes, *notes), separator=""))
     return tables
 
 
-def _find_header(sheets: Iterable[_Sheet], wanted: set[str]) -> set[str]:
-    """Return the row with most of the wanted names, in the sheet with most numbers; empty if no row has one."""
+def _find_header(sheets: Iterable[_Sheet], wanted_names: set[str]) -> set[str]:
+    """Return the row with the most wanted names, preferring sheets with more numbers, or else an empty set."""
 
-    def rate(candidate: tuple[int, set[str]]) -> tuple[bool, int, int, int]:
+    def score_row(candidate: tuple[int, set[str]]) -> tuple[bool, int, int, int]:
         numbers, row = candidate
-        return numbers > 0, len(row & wanted), numbers, len(row)
+        return numbers > 0, len(row & wanted_names), numbers, len(row)
 
-    candidates = [(sheet.numbers, row) for sheet in sheets for row in sheet.top if row & wanted]
-    return max(candidates, key=rate)[1] if candidates else set()
+    candidates = [(sheet.numbers, row) for sheet in sheets for row in sheet.top if row & wanted_names]
+    return max(candidates, key=score_row)[1] if candidates else set()
 
 
-def _read_sheets(path: Path, asked: str, preferred: str) -> tuple[dict[str, _Sheet], list[str]]:
-    """Return the visible sheets that are not empty, or the one that is named, and the names of the hidden ones."""
+def _read_sheets(path: Path, sheet_name: str, default_sheet: str) -> tuple[dict[str, _Sheet], list[str]]:
+    """Return the visible non-empty sheets, or only the requested sheet, and the names of the hidden sheets.
+
+    If no sheet is requested, ``default_sheet`` is used if the workbook has it.
+    """
     openpyxl = optional_module("file", "openpyxl", "openpyxl", "formats")
     try:
         check_archive(path)
         with warnings.catch_warnings(), path.open("rb") as file:
-            warnings.simplefilter("ignore")  # about styles and extensions, which hold no data
+            warnings.simplefilter("ignore")  # They concern styles and extensions, which hold no data.
             book = openpyxl.load_workbook(file, read_only=True, data_only=True, keep_links=False)
             sheets = {sheet.title: sheet for sheet in book.worksheets}
-            asked = asked or (preferred if preferred in sheets else "")
-            if asked and asked not in sheets:
-                raise unknown(f"sheet of {str(path)!r}:", asked, sheets)
-            hidden = [] if asked else [name for name, sheet in sheets.items() if sheet.sheet_state != "visible"]
-            names = [asked] if asked else [name for name in sheets if name not in hidden]
+            sheet_name = sheet_name or (default_sheet if default_sheet in sheets else "")
+            if sheet_name and sheet_name not in sheets:
+                raise unknown(f"sheet of {str(path)!r}:", sheet_name, sheets)
+            hidden_sheets = (
+                [] if sheet_name else [name for name, sheet in sheets.items() if sheet.sheet_state != "visible"]
+            )
+            names = [sheet_name] if sheet_name else [name for name in sheets if name not in hidden_sheets]
             contents = {name: _read_sheet(path, sheets[name]) for name in names}
-            return {name: sheet for name, sheet in contents.items() if sheet.top}, hidden
+            return {name: sheet for name, sheet in contents.items() if sheet.top}, hidden_sheets
     except Exception as error:
         raise unreadable(repr(str(path)), error, "Save it again as .xlsx.") from error
 
@@ -110,32 +116,33 @@ def _read_sheet(path: Path, sheet: Any) -> _Sheet:
     file = StringIO()
     writer = csv.writer(file, lineterminator="\n")
     size = path.stat().st_size
-    top: list[set[str]] = []
-    cells = 0
-    numbers = 0
+    top_rows: list[set[str]] = []
+    cell_count = 0
+    number_count = 0
     for row in _iterate_rows(sheet):
-        cells += len(row)
+        cell_count += len(row)
         if row:
-            check_unpacked(path, size, 8 * cells + file.tell())
+            check_unpacked(path, size, 8 * cell_count + file.tell())
         texts = [_format_cell(value) for value in row] if row.count(None) < len(row) else []
-        if texts and len(top) < TOP:
-            top.append({name_key(text) for text in texts if text})
-            numbers += sum(isinstance(value, int | float) for value in row)
-        if top:
+        if texts and len(top_rows) < TOP:
+            top_rows.append({name_key(text) for text in texts if text})
+            number_count += sum(isinstance(value, int | float) for value in row)
+        if top_rows:
             writer.writerow(texts)
-    return _Sheet(file.getvalue(), top, numbers)
+    return _Sheet(file.getvalue(), top_rows, number_count)
 
 
 def _iterate_rows(sheet: Any) -> Iterator[list[Any]]:
     """Yield the values of each row, with merged cells filled in.
 
-    A merged cell holds for all its rows that are not empty otherwise. A merged number also holds for those of its
-    columns that have had a cell of their own. A text across columns is a title, a remark or just a wide cell.
+    The value of a merged cell is copied to all its rows that are not otherwise empty. A merged number is also copied to
+    those of its columns that have had a cell of their own. A text across columns is a title, a remark or just a wide
+    cell.
     """
     merges = _find_merges(sheet)
     open_merges: dict[_Merge, Any] = {}
     used_columns: set[int] = set()
-    sheet.reset_dimensions()  # Some programs declare wrong ones.
+    sheet.reset_dimensions()  # Some programs declare wrong dimensions.
     for number, values in enumerate(sheet.iter_rows(values_only=True), 1):
         if number > ROWS:
             raise ValueError(f"a sheet has more than {ROWS:,} rows")
@@ -147,8 +154,8 @@ def _iterate_rows(sheet: Any) -> Iterator[list[Any]]:
         if merges and row.count(None) < len(row):
             for merge, value in open_merges.items():
                 last_column = merge.last_column if type(value) in (int, float) else merge.first_column
-                covered = used_columns.intersection(range(merge.first_column, last_column + 1))
-                for column in covered | {merge.first_column}:
+                covered_columns = used_columns.intersection(range(merge.first_column, last_column + 1))
+                for column in covered_columns | {merge.first_column}:
                     row += [None] * (column + 1 - len(row))
                     row[column] = value
             used_columns.update(column for column, value in enumerate(row) if value is not None)

@@ -1,1 +1,1 @@
-"""Model formulas: from their text to the features of a table."""
+"""Parsing model formulas and computing the features that they describe."""

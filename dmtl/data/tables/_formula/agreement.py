@@ -1,7 +1,8 @@
-"""A formula applied to the tables of a run, so that all sites build the same features.
+"""Applying a formula to the tables of a run, so that all sites build the same features.
 
 The readers first agree on the columns that the formula names, as they do on any others: their types, categories and
-decimal marks. The formula then codes its terms, learns what its functions need, and computes the response.
+decimal marks. Then the terms are encoded as features, the parameters of functions such as ``scale`` are learnt, and the
+response is computed.
 """
 
 from __future__ import annotations
@@ -34,92 +35,111 @@ from dmtl.data.tables.targets import Targets
 __all__ = ["apply_formula", "apply_offset", "read_by_formula", "select_columns"]
 
 
-def read_by_formula(how: Reading, formula: Formula) -> Reading:
-    """Return the settings with which the columns of a formula are read."""
-    return how._replace(
+def read_by_formula(options: Reading, formula: Formula) -> Reading:
+    """Return the read options, extended by a formula and the columns that it names."""
+    return options._replace(
         formula=formula,
         targets=(formula.target,),
-        group=f"{formula.task}:{formula.level}" if formula.level else how.group,
-        names=(*how.names, *formula.declared, *filter(None, [formula.level])),
+        group=f"{formula.task}:{formula.level}" if formula.level else options.group,
+        names=(*options.names, *formula.declared, *filter(None, [formula.level])),
         onehot=True,
     )
 
 
-def select_columns(table: Table, how: Reading) -> Table:
-    """Return the columns that the formula and the settings name; raise ConfigError if one is missing."""
-    formula = how.formula
+def select_columns(table: Table, options: Reading) -> Table:
+    """Return the table with only the columns that the formula and the settings name.
+
+    Raise ConfigError if a column of the formula is missing. Without a formula, the table is returned unchanged.
+    """
+    formula = options.formula
     if formula is None:
         return table
     if table.unit != "column":
         raise ConfigError(f"{table.place} holds arrays, and a formula needs named columns. Give a table.")
     columns = {name: table.get(name, "") for name in formula.columns}
-    roles = (how.task, how.group, how.test, *how.row_values, *how.text, *how.drop)
-    others = tuple(name for name in table.columns if name not in (*roles, *how.targets, formula.level))
-    in_dot = parse_formula(formula.text, others).predictors if formula.has_dot else ()
-    columns |= {name: column for name, column in table.columns.items() if name in (*roles, *in_dot)}
+    role_columns = (options.task, options.group, options.test, *options.row_values, *options.text, *options.drop)
+    other_columns = tuple(
+        name for name in table.columns if name not in (*role_columns, *options.targets, formula.level)
+    )
+    dot_columns = parse_formula(formula.text, other_columns).predictors if formula.has_dot else ()
+    columns |= {name: column for name, column in table.columns.items() if name in (*role_columns, *dot_columns)}
     columns |= {name: table.text(name) for name in formula.declared}
     if formula.level:
-        columns[how.group] = table.get(formula.level, "")
-    categorical = {*table.categorical, *formula.declared} - {*how.targets}
-    return table._replace(columns=columns, categorical=tuple(sorted(categorical)))
+        columns[options.group] = table.get(formula.level, "")
+    categorical_columns = {*table.categorical, *formula.declared} - {*options.targets}
+    return table._replace(columns=columns, categorical=tuple(sorted(categorical_columns)))
 
 
-def apply_formula(sources: Sources, agreement: Agreed, how: Reading) -> tuple[Agreed, Reading]:
-    """Return the schema with the terms, and tables and settings with the response. All ranks call it."""
-    assert how.formula
-    if how.stored:
-        agreement = agreement._replace(schema=replace(agreement.schema, formula=how.stored.formula))
+def apply_formula(sources: Sources, agreement: Agreed, options: Reading) -> tuple[Agreed, Reading]:
+    """Return the agreement with the formula's terms and response added, and options that name the response.
+
+    All ranks must call this function.
+    """
+    assert options.formula
+    if options.stored:
+        agreement = agreement._replace(schema=replace(agreement.schema, formula=options.stored.formula))
     else:
-        agreement = _agree_on_terms(sources, agreement, how)
+        agreement = _agree_on_terms(sources, agreement, options)
     schema = agreement.schema
     terms = schema.formula
     assert terms
-    response = how.formula.response
-    is_computed = response.name != how.formula.target
-    computed = how._replace(
+    response = options.formula.response
+    is_computed = response.name != options.formula.target
+    response_options = options._replace(
         targets=(response.name,),
-        trials=f"{response.name} + {response.failures}" if response.failures else how.trials,
-        exposure=f"exp({terms.offset})" if terms.offset_is_exposure else how.exposure,
+        trials=f"{response.name} + {response.failures}" if response.failures else options.trials,
+        exposure=f"exp({terms.offset})" if terms.offset_is_exposure else options.exposure,
     )
 
     def add_columns(table: Table) -> Table:
-        cells = read_cells(table, schema, how, [])
+        cells = read_cells(table, schema, options, [])
         columns = dict(table.columns)
         if is_computed:
             columns[response.name] = cells.evaluate(response.expression, terms.learnt)[:, 0]
         if response.failures:
-            columns[computed.trials] = cells.evaluate(f"{response.expression} + ({response.failures})", {})[:, 0]
+            columns[response_options.trials] = cells.evaluate(f"{response.expression} + ({response.failures})", {})[
+                :, 0
+            ]
         if terms.offset_is_exposure:
-            given = read_exposure(table, how.exposure, how) if how.exposure else 1.0
-            columns[computed.exposure] = given * np.exp(cells.evaluate(terms.offset, terms.learnt)[:, 0])
+            base_exposure = read_exposure(table, options.exposure, options) if options.exposure else 1.0
+            columns[response_options.exposure] = base_exposure * np.exp(
+                cells.evaluate(terms.offset, terms.learnt)[:, 0]
+            )
         return table._replace(columns=columns)
 
     counts = {**agreement.counts, response.name: Seen(numbers=1, fractions=True)} if is_computed else agreement.counts
-    return agreement._replace(tables=[*map(add_columns, agreement.tables)], counts=counts), computed
+    return agreement._replace(tables=[*map(add_columns, agreement.tables)], counts=counts), response_options
 
 
-def apply_offset(agreement: Agreed, how: Reading, y: Targets) -> Targets:
-    """Return numbers without their offset; raise ConfigError if the offset does not suit the targets."""
+def apply_offset(agreement: Agreed, options: Reading, y: Targets) -> Targets:
+    """Return the targets minus the formula's offset, unless the offset is an exposure.
+
+    Raise ConfigError if the offset does not suit the targets.
+    """
     terms = agreement.schema.formula
     assert terms
     if terms.offset and y.classes:
         raise SharedError(
-            f"the formula has an offset, which is for numbers and counts, and {how.targets[0]!r} has classes. Make it "
-            f"an ordinary term" + advise("data.target_kind", "numbers", ", or give {}") + "."
+            f"the formula has an offset, which is for numbers and counts, and {options.targets[0]!r} has classes. Make "
+            f"it an ordinary term" + advise("data.target_kind", "numbers", ", or give {}") + "."
         )
     if terms.offset and not terms.offset_is_exposure:
-        cells = [read_cells(table, agreement.schema, how, []) for table in agreement.tables]
-        offsets = [one.evaluate(terms.offset, terms.learnt)[:, 0] for one in cells]
+        cells = [read_cells(table, agreement.schema, options, []) for table in agreement.tables]
+        offsets = [table_cells.evaluate(terms.offset, terms.learnt)[:, 0] for table_cells in cells]
         advice = advise("loss", "poisson", "; if it is the logarithm of an exposure, give {}")
-        is_whole = not agreement.counts[how.targets[0]].fractions
-        notes = [f"the offset is subtracted from {how.targets[0]!r}" + advice] if is_whole and not how.loss else []
+        has_integer_targets = not agreement.counts[options.targets[0]].fractions
+        notes = (
+            [f"the offset is subtracted from {options.targets[0]!r}" + advice]
+            if has_integer_targets and not options.loss
+            else []
+        )
         columns: list[list[Vec]] = [[column - offset] for (column,), offset in zip(y.y, offsets, strict=True)]
         return y._replace(y=columns, notes=[*notes, *y.notes])
-    if terms.offset and not (how.loss or how.stored or agreement.schema.exposure):
+    if terms.offset and not (options.loss or options.stored or agreement.schema.exposure):
         for table, (column,) in zip(agreement.tables, y.y, strict=True):
             if (is_no_count := (column < 0) | (column % 1 > 0)).any():
                 raise TableError(
-                    f"{table.at(how.targets[0], int(is_no_count.argmax()))} is no count, so the logarithm in the "
+                    f"{table.at(options.targets[0], int(is_no_count.argmax()))} is no count, so the logarithm in the "
                     "offset leaves the loss open. Name it"
                     + advise("loss", "poisson", ": {} if the target is proportional to the exposure")
                     + advise("loss", "least-squares", ", or {} if it is a logarithm itself")
@@ -128,52 +148,61 @@ def apply_offset(agreement: Agreed, how: Reading, y: Targets) -> Targets:
     return y
 
 
-def _agree_on_terms(sources: Sources, agreement: Agreed, how: Reading) -> Agreed:
-    assert how.formula
+def _agree_on_terms(sources: Sources, agreement: Agreed, options: Reading) -> Agreed:
+    """Return the agreement with the encoded terms of the formula and the parameters that its functions learn."""
+    assert options.formula
     schema = agreement.schema
-    formula = parse_formula(how.formula.text, schema.columns) if how.formula.has_dot else how.formula
+    formula = parse_formula(options.formula.text, schema.columns) if options.formula.has_dot else options.formula
     if formula.level:
-        _check_level(sources, agreement.tables, how, formula)
+        _check_level(sources, agreement.tables, options, formula)
     factors = [*dict.fromkeys(factor for term in formula.terms for factor in term)]
     predictors = formula.predictors
     categories = {name: levels for name, levels in schema.categories.items() if name in predictors}
-    declared = {*formula.declared} - {*how.text, *agreement.orders}
+    declared_columns = {*formula.declared} - {*options.text, *agreement.orders}
 
     def is_categorical(tree: object) -> bool:
         if not (isinstance(tree, Column) and tree.name in categories):
             return False
         # In C(day) + day:arm the bare name keeps its numbers.
-        are_numbers = tree.name in declared and all(kind_of(level) in NUMBERS for level in schema.get_codes(tree.name))
-        return tree.first_levels is not None or not are_numbers
+        is_numeric = tree.name in declared_columns and all(
+            kind_of(level) in NUMBERS for level in schema.get_codes(tree.name)
+        )
+        return tree.first_levels is not None or not is_numeric
 
     columns = {factor: factor.name for factor in factors if is_categorical(factor.tree)}
-    truths = {name for name, count in agreement.counts.items() if count.truths and not (count.numbers or count.texts)}
-    terms = code_terms(formula, categories, columns, truths)
+    boolean_columns = {
+        name for name, count in agreement.counts.items() if count.truths and not (count.numbers or count.texts)
+    }
+    terms = code_terms(formula, categories, columns, boolean_columns)
     agreement = agreement._replace(schema=replace(schema, columns=predictors, categories=categories))
     texts = [*(factor.text for factor in factors), formula.offset, formula.response.expression]
-    learnt, of_learners = _learn(sources, agreement, how, [*filter(None, texts)])
-    descriptions = {learner.text: learner.basis.describe(learnt[learner.text]) for learner in of_learners}
+    parameters, learner_task_counts = _learn(sources, agreement, options, [*filter(None, texts)])
+    descriptions = {learner.text: learner.basis.describe(parameters[learner.text]) for learner in learner_task_counts}
     notes = [visible(f"{text} has {description}") for text, description in descriptions.items() if description]
-    is_exposure = bool(formula.offset and (how.loss in COUNT_LOSSES or how.exposure or how.implies_counts))
-    stored = Terms(formula.text, terms, learnt, formula.offset, is_exposure, formula.level)
-    deciding_tasks = np.repeat(count_deciding_tasks(formula, of_learners), [1, *(len(term.features) for term in terms)])
+    is_exposure = bool(formula.offset and (options.loss in COUNT_LOSSES or options.exposure or options.implies_counts))
+    stored_terms = Terms(formula.text, terms, parameters, formula.offset, is_exposure, formula.level)
+    deciding_tasks = np.repeat(
+        count_deciding_tasks(formula, learner_task_counts), [1, *(len(term.features) for term in terms)]
+    )
     return agreement._replace(
-        schema=replace(agreement.schema, formula=stored),
+        schema=replace(agreement.schema, formula=stored_terms),
         notes=[*agreement.notes, *notes],
         deciding_tasks=tuple(deciding_tasks.tolist()),
     )
 
 
-def _check_level(sources: Sources, tables: Sequence[Table], how: Reading, formula: Formula) -> None:
-    """Raise ConfigError if the groups within the tasks are the rows or the tasks themselves."""
+def _check_level(sources: Sources, tables: Sequence[Table], options: Reading, formula: Formula) -> None:
+    """Raise ConfigError if each group within a task has a single row, or if each task has a single group."""
 
-    def answer(table: Table) -> tuple[bool, bool]:
-        tasks = table.sites(how).codes
-        count = len(np.unique(tasks * len(tasks) + table.text(how.group).codes))
-        return count < len(tasks), count > len(np.unique(tasks))
+    def report_group_structure(table: Table) -> tuple[bool, bool]:
+        tasks = table.sites(options).codes
+        group_count = len(np.unique(tasks * len(tasks) + table.text(options.group).codes))
+        return group_count < len(tasks), group_count > len(np.unique(tasks))
 
-    has_repeats, has_several = np.any(sources.ask("level", tables, answer, tuple[bool, bool]), axis=0)
-    if not (has_repeats and has_several):
+    has_repeats, has_several_groups = np.any(
+        sources.ask("level", tables, report_group_structure, tuple[bool, bool]), axis=0
+    )
+    if not (has_repeats and has_several_groups):
         fault = "is the only one of its task" if has_repeats else "has a single row"
         raise SharedError(
             visible(f"each {formula.level!r} {fault}, so its variance cannot be told from the others. ")
@@ -182,24 +211,29 @@ def _check_level(sources: Sources, tables: Sequence[Table], how: Reading, formul
 
 
 def _learn(
-    sources: Sources, agreement: Agreed, how: Reading, texts: Sequence[str]
+    sources: Sources, agreement: Agreed, options: Reading, texts: Sequence[str]
 ) -> tuple[dict[str, tuple[float, ...]], dict[Learner, tuple[int, int]]]:
-    """Return what each function in some expressions has learnt, the inner ones first, and how few tasks decide it."""
-    learnt: dict[str, tuple[float, ...]] = {}
+    """Fit the functions such as ``scale`` in some expressions to the data, the innermost first.
+
+    Return the parameters of each function, and the smallest numbers of tasks that can shift its zero and its shape.
+    """
+    parameters: dict[str, tuple[float, ...]] = {}
     deciding_tasks = {}
     nodes = [node for text in texts for node in walk(parse_expression(text)[0])]
     for learner in dict.fromkeys(node for node in nodes if isinstance(node, Learner)):
 
-        def divide_values(table: Table, learner: Learner = learner) -> list[Vec]:
-            values = read_cells(table, agreement.schema, how, []).evaluate(learner.text, learnt, learner.argument)[:, 0]
-            tasks = table.sites(how).codes
-            known = (learner.basis.bounds[0] <= values) & (values <= learner.basis.bounds[1])
-            ordered = values[known][np.argsort(tasks[known], kind="stable")]
-            return np.split(ordered, np.cumsum(np.bincount(tasks[known])))
+        def split_values_by_task(table: Table, learner: Learner = learner) -> list[Vec]:
+            values = read_cells(table, agreement.schema, options, []).evaluate(
+                learner.text, parameters, learner.argument
+            )[:, 0]
+            tasks = table.sites(options).codes
+            is_in_bounds = (learner.basis.bounds[0] <= values) & (values <= learner.basis.bounds[1])
+            sorted_values = values[is_in_bounds][np.argsort(tasks[is_in_bounds], kind="stable")]
+            return np.split(sorted_values, np.cumsum(np.bincount(tasks[is_in_bounds])))
 
-        sample = AgreedSample(sources, agreement.tables, learner.text, divide_values)
+        sample = AgreedSample(sources, agreement.tables, learner.text, split_values_by_task)
         try:
-            learnt[learner.text] = (*learner.basis.learn(sample),)
+            parameters[learner.text] = (*learner.basis.learn(sample),)
             deciding_tasks[learner] = learner.basis.count_deciding_tasks(sample)
         except ConfigError:
             raise
@@ -208,4 +242,4 @@ def _learn(
                 f"{visible(learner.text)} needs more different values than the data have, or has knots outside their "
                 f"range. Lower its degree or df, or change its knots."
             ) from None
-    return learnt, deciding_tasks
+    return parameters, deciding_tasks

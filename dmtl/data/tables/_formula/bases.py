@@ -1,6 +1,7 @@
 """The functions of a formula that learn from the data: ``scale``, ``poly`` and splines, each as R defines it.
 
-The fields of a class are the arguments of the function. What ``learn`` returns is stored with the models.
+The fields of a class are the arguments of the function. The parameters that ``learn`` returns are stored with the
+models.
 """
 
 from __future__ import annotations
@@ -19,30 +20,33 @@ _Degree = Annotated[int, msgspec.Meta(ge=1, le=8)]
 """Beyond this degree the moments of a column do not determine its polynomials in double precision."""
 _Columns = Annotated[int, msgspec.Meta(ge=1, le=50)]
 _ROUNDING = 1e-9
-"""Knots are equal if they differ by this share of the range."""
+"""Knots count as equal if they differ by at most this fraction of the range."""
 
 
 class Sample(Protocol):
     """The values of an expression at all sites."""
 
     def find_scale(self) -> tuple[float, float, float]:
-        """Return their number, their mean, and their root mean square distance from it."""
+        """Return the number of values, their mean and their standard deviation (without Bessel's correction)."""
 
     def find_moments(self, order: int) -> Vec:
         """Return the means (order + 1,) of the powers 0 to ``order`` of the standardised values."""
 
-    def find_quantiles(self, shares: Vec) -> Vec:
-        """Return the quantiles at these shares, from 0 to 1."""
+    def find_quantiles(self, probabilities: Vec) -> Vec:
+        """Return the quantiles at the given probabilities, which lie between 0 and 1."""
 
     def count_deciding_tasks(self) -> tuple[int, int]:
-        """Return the fewest tasks that move the mean far, and the same of the deviation; 0 if no minority does."""
+        """Return the smallest numbers of tasks whose removal notably shifts the mean and the standard deviation.
+
+        A number is 0 if no minority of the tasks has that effect.
+        """
 
 
 class Basis(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A function from one column to ``width`` features."""
 
     begins_with_line: ClassVar[bool] = True
-    """Whether its first feature is a linear function of the column."""
+    """Whether the first feature is a linear function of the column."""
 
     @property
     def width(self) -> int:
@@ -50,23 +54,26 @@ class Basis(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def bounds(self) -> tuple[float, float]:
-        """The range of the values from which it learns."""
+        """The range of the values from which the parameters are learnt."""
         return -np.inf, np.inf
 
     def count_deciding_tasks(self, sample: Sample) -> tuple[int, int]:
-        """Return the fewest tasks that move far the point where its features are 0, and their shape; 0: none can."""
+        """Return the smallest numbers of tasks that can notably shift the zero of the features, and their shape.
+
+        A number is 0 if no minority of the tasks can.
+        """
         return sample.count_deciding_tasks()
 
     def learn(self, sample: Sample) -> list[float]:
-        """Return what ``apply`` needs to know of the data; raise ValueError if they have too few different values."""
+        """Return the parameters that ``apply`` needs; raise ValueError if the sample has too few distinct values."""
         raise NotImplementedError
 
-    def apply(self, x: Vec, learnt: Vec) -> Mat:
+    def apply(self, x: Vec, parameters: Vec) -> Mat:
         """Return the features (m, width) of the values ``x`` (m,)."""
         raise NotImplementedError
 
-    def describe(self, learnt: Sequence[float]) -> str:
-        """Return what a user must know of the ``learnt`` numbers to read the effects."""
+    def describe(self, parameters: Sequence[float]) -> str:
+        """Return the description of the learnt parameters that a user needs to interpret the effects."""
         return ""
 
 
@@ -75,8 +82,8 @@ class _Scale(Basis, frozen=True):
     scale: bool = True
 
     def count_deciding_tasks(self, sample: Sample) -> tuple[int, int]:
-        of_centre, of_unit = sample.count_deciding_tasks()
-        return of_centre * self.center, of_unit * self.scale
+        centre_tasks, scale_tasks = sample.count_deciding_tasks()
+        return centre_tasks * self.center, scale_tasks * self.scale
 
     def learn(self, sample: Sample) -> list[float]:
         count, mean, deviation = sample.find_scale()
@@ -84,12 +91,12 @@ class _Scale(Basis, frozen=True):
         squares = count * (deviation**2 + (mean - centre) ** 2)
         return [centre, (squares / max(count - 1, 1)) ** 0.5 if self.scale else 1.0]
 
-    def apply(self, x: Vec, learnt: Vec) -> Mat:
-        scaled: Mat = (x[:, None] - learnt[0]) / learnt[1]
-        return scaled
+    def apply(self, x: Vec, parameters: Vec) -> Mat:
+        features: Mat = (x[:, None] - parameters[0]) / parameters[1]
+        return features
 
-    def describe(self, learnt: Sequence[float]) -> str:
-        return f"the centre {learnt[0]:g} and the unit {learnt[1]:g}"
+    def describe(self, parameters: Sequence[float]) -> str:
+        return f"the centre {parameters[0]:g} and the unit {parameters[1]:g}"
 
 
 class _Centre(_Scale, frozen=True):
@@ -108,7 +115,7 @@ class _Polynomials(Basis, frozen=True):
         return (0, 0) if self.raw else sample.count_deciding_tasks()
 
     def learn(self, sample: Sample) -> list[float]:
-        """Return a centre, a unit, and the coefficients of polynomials that are orthonormal over all rows."""
+        """Return a centre, a scale and the coefficients of polynomials that are orthonormal over all rows."""
         size = self.degree + 1
         if self.raw:
             return [0.0, 1.0, *np.eye(size)[1:].ravel().tolist()]
@@ -119,10 +126,10 @@ class _Polynomials(Basis, frozen=True):
         coefficients = np.linalg.inv(np.linalg.cholesky(count * products))
         return [mean, deviation, *coefficients[1:].ravel().tolist()]
 
-    def apply(self, x: Vec, learnt: Vec) -> Mat:
-        powers = np.vander((x - learnt[0]) / learnt[1], self.degree + 1, increasing=True)
+    def apply(self, x: Vec, parameters: Vec) -> Mat:
+        powers = np.vander((x - parameters[0]) / parameters[1], self.degree + 1, increasing=True)
         # A product of matrices would round a row differently in tables of different lengths.
-        polynomials: Mat = (powers[:, None, :] * learnt[2:].reshape(self.degree, -1)).sum(axis=2)
+        polynomials: Mat = (powers[:, None, :] * parameters[2:].reshape(self.degree, -1)).sum(axis=2)
         return polynomials
 
 
@@ -136,8 +143,8 @@ class _Splines(Basis, frozen=True, rename={"boundary": "Boundary.knots"}):
 
     @property
     def width(self) -> int:
-        least = self.degree - self._constraints
-        return np.size(self.knots) + least if np.size(self.knots) else max(self.df or 0, least)
+        min_width = self.degree - self._constraints
+        return np.size(self.knots) + min_width if np.size(self.knots) else max(self.df or 0, min_width)
 
     @property
     def bounds(self) -> tuple[float, float]:
@@ -152,37 +159,38 @@ class _Splines(Basis, frozen=True, rename={"boundary": "Boundary.knots"}):
         return bool(self.boundary and (np.size(self.knots) or not self._inner_count))
 
     def count_deciding_tasks(self, sample: Sample) -> tuple[int, int]:
-        return (0, 0) if self._has_given_knots else (1, 1)  # A single row moves an end, and a single task a knot.
+        return (0, 0) if self._has_given_knots else (1, 1)  # One row can move a boundary, and one task a knot.
 
     def learn(self, sample: Sample) -> list[float]:
-        """Return the knots with both ends. Those that are not given are equally spaced quantiles."""
-        shares = np.linspace(0, 1, self._inner_count + 2)
-        knots = shares if self._has_given_knots else sample.find_quantiles(shares)
+        """Return the knots, including both boundary knots. Unspecified knots are equally spaced quantiles."""
+        probabilities = np.linspace(0, 1, self._inner_count + 2)
+        knots = probabilities if self._has_given_knots else sample.find_quantiles(probabilities)
         if np.size(self.knots):
             knots[1:-1] = np.sort(np.ravel(self.knots))
         if self.boundary:
             knots[[0, -1]] = self.boundary
-        inner = knots[1:-1]
+        inner_knots = knots[1:-1]
         for end in () if np.size(self.knots) else knots[[0, -1]]:
-            # Where many values are equal, a quantile may be an end. R moves it an eighth of the way to the next knot.
-            distances = inner - end
+            # Where many values are equal, a quantile may be a boundary. R moves it an eighth of the way to the next
+            # knot.
+            distances = inner_knots - end
             is_at_end = np.abs(distances) <= _ROUNDING * (knots[-1] - knots[0])
             if is_at_end.any():
-                inner[is_at_end] = end + min(distances[~is_at_end], key=abs) / 8
-        is_continuous = (inner[self.degree :] > inner[: -self.degree]).all()
+                inner_knots[is_at_end] = end + min(distances[~is_at_end], key=abs) / 8
+        is_continuous = (inner_knots[self.degree :] > inner_knots[: -self.degree]).all()
         if not (is_continuous and (knots[0] < knots[1:]).all() and (knots[:-1] < knots[-1]).all()):
             raise ValueError
         return [*knots.tolist()]
 
-    def apply(self, x: Vec, learnt: Vec) -> Mat:
-        splines: Mat = self._make_splines(learnt)(x)
+    def apply(self, x: Vec, parameters: Vec) -> Mat:
+        splines: Mat = self._make_splines(parameters)(x)
         return splines
 
-    def describe(self, learnt: Sequence[float]) -> str:
-        return f"its ends and knots at {', '.join(f'{knot:g}' for knot in learnt)}"
+    def describe(self, parameters: Sequence[float]) -> str:
+        return f"its ends and knots at {', '.join(f'{knot:g}' for knot in parameters)}"
 
     def _make_splines(self, knots: Vec) -> Any:
-        """Return the B-splines but for the first, which the intercept stands for."""
+        """Return all B-splines except the first, which the intercept replaces."""
         from scipy.interpolate import BSpline
 
         count = len(knots) + self.degree - 1
@@ -196,14 +204,14 @@ class _NaturalSplines(_Splines, frozen=True):
         if self.degree != 3:
             raise ValueError("natural splines are cubic")
 
-    def apply(self, x: Vec, learnt: Vec) -> Mat:
-        """Return the cubic splines that are not bent at either end, and that go on as straight lines."""
-        splines = self._make_splines(learnt)
-        ends = learnt[[0, -1]]
-        splines.c = splines.c @ np.linalg.qr(splines(ends, nu=2).T, mode="complete").Q[:, 2:]
-        inside = np.clip(x, *ends)
-        natural: Mat = splines(inside) + (x - inside)[:, None] * splines(inside, nu=1)
-        return natural
+    def apply(self, x: Vec, parameters: Vec) -> Mat:
+        """Return the cubic splines whose second derivative is 0 at both boundaries, extrapolated linearly."""
+        splines = self._make_splines(parameters)
+        boundaries = parameters[[0, -1]]
+        splines.c = splines.c @ np.linalg.qr(splines(boundaries, nu=2).T, mode="complete").Q[:, 2:]
+        clipped_x = np.clip(x, *boundaries)
+        features: Mat = splines(clipped_x) + (x - clipped_x)[:, None] * splines(clipped_x, nu=1)
+        return features
 
 
 BASES: dict[str, type[Basis]] = {

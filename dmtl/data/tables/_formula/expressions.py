@@ -22,7 +22,7 @@ from dmtl.data.tables._formula.bases import BASES, Basis
 __all__ = ["Call", "Column", "Learner", "Node", "is_logical", "list_columns", "parse_expression", "strip_line", "walk"]
 
 _LONGEST = 500
-"""The most characters of an expression, which also bounds its depth."""
+"""The largest number of characters in an expression, which also bounds its depth."""
 _FUNCTIONS: dict[tuple[str, int], Callable[..., Any]] = {
     **{(name, 1): getattr(np, name) for name in ("log", "log2", "log10", "log1p", "exp", "sqrt", "abs", "sin", "cos")},
     ("I", 1): np.positive,
@@ -64,22 +64,22 @@ class Column(NamedTuple):
 
     name: str
     first_levels: tuple[str, ...] | None = None
-    """Not None if the formula declares it to hold categories; these levels come first."""
+    """The levels that come first if the formula declares the column categorical, and otherwise None."""
     level: str | None = None
-    """Not None for the indicator of this category."""
+    """The category whose indicator this node stands for, or None for the column itself."""
     lists_all: bool = False
-    """Whether R would take the rows of other levels than the ``first_levels`` for gaps."""
+    """Whether ``first_levels`` must list all levels, because R would treat any other level as missing."""
 
 
 class Call(NamedTuple):
-    """A listed function or operator with its arguments."""
+    """An allowed function or operator with its arguments."""
 
     function: Callable[..., Any]
     arguments: tuple[Node, ...]
 
 
 class Learner(NamedTuple):
-    """A function that learns from the values of its argument."""
+    """A call of a function, such as ``scale``, that learns its parameters from the values of its argument."""
 
     text: str
     basis: Basis
@@ -91,7 +91,7 @@ Node = Column | Call | Learner | float
 
 @lru_cache(maxsize=1024)
 def parse_expression(text: str) -> tuple[Node, ...]:
-    """Return the trees of expressions that commas divide; raise ConfigError for anything that is not listed."""
+    """Return the tree of each comma-separated expression; raise ConfigError for anything that is not allowed."""
     try:
         if len(text) > _LONGEST:
             raise ValueError(f"it has more than {_LONGEST} characters")
@@ -100,10 +100,10 @@ def parse_expression(text: str) -> tuple[Node, ...]:
         reason = "it is no expression"
     except ValueError as error:
         reason = str(error).replace("`$.", "`")
-    allowed = ", ".join([*(name for name, _ in _FUNCTIONS), *BASES, *_CATEGORIES])
+    function_names = ", ".join([*(name for name, _ in _FUNCTIONS), *BASES, *_CATEGORIES])
     raise ConfigError(
         visible(f"the formula cannot have {text[:80]!r}: {reason}. It takes columns, numbers, arithmetic, ")
-        + f"comparisons and the functions {allowed}. Put a name with other characters into backticks."
+        + f"comparisons and the functions {function_names}. Put a name with other characters into backticks."
     )
 
 
@@ -124,7 +124,7 @@ def list_columns(*texts: str) -> tuple[str, ...]:
 
 
 def is_logical(node: Node, logical_columns: Collection[str]) -> bool:
-    """Return whether an expression is true or false. As in R, it then has two levels and not two numbers."""
+    """Return whether an expression has Boolean values. As in R, it then counts as a factor with two levels."""
     if isinstance(node, Call) and node.function is np.positive:
         return is_logical(node.arguments[0], logical_columns)
     if isinstance(node, Call):
@@ -133,19 +133,22 @@ def is_logical(node: Node, logical_columns: Collection[str]) -> bool:
 
 
 def strip_line(node: Node) -> Node:
-    """Return the innermost expression of which the first feature of this one is a linear function."""
+    """Return the innermost subexpression of which the first feature of ``node`` is a linear function."""
     return strip_line(node.argument) if isinstance(node, Learner) and node.basis.begins_with_line else node
 
 
 class _Translator:
-    """Reads R's notation by Python's grammar. Names may have dots or be keywords, so placeholders stand for them."""
+    """A parser that reads R's notation with Python's grammar.
+
+    Column names may contain dots or be keywords, so placeholders replace them.
+    """
 
     def __init__(self, text: str) -> None:
         self._names: dict[str, str] = {}
         self._tree = ast.parse(_TOKENS.sub(self._replace_token, text).strip(), mode="eval").body
 
     def translate_all(self) -> tuple[Node, ...]:
-        """Return the tree of each expression; raise ValueError with the reason why one is not allowed."""
+        """Return the tree of each expression; raise ValueError with the reason if an expression is not allowed."""
         trees = self._tree.elts if isinstance(self._tree, ast.Tuple) else [self._tree]
         return tuple(map(self._translate, trees))
 
@@ -157,6 +160,7 @@ class _Translator:
         return placeholder
 
     def _spell(self, tree: ast.expr) -> str:
+        """Return the text of a syntax tree, with the original names in place of the placeholders."""
         return _PLACEHOLDERS.sub(lambda match: self._names.get(match[0], match[0]), ast.unparse(tree))
 
     def _translate(self, tree: ast.expr) -> Node:
@@ -183,6 +187,7 @@ class _Translator:
         return Call(function, tuple(map(self._translate_number, arguments)))
 
     def _translate_number(self, tree: ast.expr) -> Node:
+        """Return the tree of an argument; raise ValueError if the argument would have several columns."""
         node = self._translate(tree)
         is_wide = isinstance(node, Learner) and node.basis.width > 1
         if is_wide or (isinstance(node, Column) and node.first_levels is not None):
@@ -193,22 +198,32 @@ class _Translator:
         if (name, len(call.args)) in _FUNCTIONS and not call.keywords:
             return self._call(_FUNCTIONS[name, len(call.args)], *call.args)
         if not call.args or name not in (*BASES, *_CATEGORIES):
-            is_listed = name in (*BASES, *_CATEGORIES, *(listed for listed, _ in _FUNCTIONS))
+            is_listed = name in (*BASES, *_CATEGORIES, *(function_name for function_name, _ in _FUNCTIONS))
             raise ValueError(f"{name} takes other arguments" if is_listed else f"{name} is no function of formulas")
-        given = [*map(self._read_constant, call.args[1:])]
-        named = {self._names.get(word.arg or "", ""): self._read_constant(word.value) for word in call.keywords}
+        positional_values = [*map(self._read_constant, call.args[1:])]
+        keyword_values = {
+            self._names.get(keyword.arg or "", ""): self._read_constant(keyword.value) for keyword in call.keywords
+        }
         if name in BASES:
             fields = BASES[name].__struct_encode_fields__
-            if len(given) > len(fields):
+            if len(positional_values) > len(fields):
                 raise ValueError(f"{name} takes at most {1 + len(fields)} arguments")
-            basis = msgspec.convert(dict(zip(fields, given, strict=False)) | named, BASES[name])
+            basis = msgspec.convert(dict(zip(fields, positional_values, strict=False)) | keyword_values, BASES[name])
             return Learner(self._spell(call), basis, self._translate_number(call.args[0]))
         column = self._translate(call.args[0])
-        if not isinstance(column, Column) or len(given) + len(named) > 1 or named.keys() - {"ref", "levels"}:
+        if (
+            not isinstance(column, Column)
+            or len(positional_values) + len(keyword_values) > 1
+            or keyword_values.keys() - {"ref", "levels"}
+        ):
             raise ValueError(f"{name} takes a column, and may take a reference level as in {name}(arm, ref='B')")
-        levels = [level for value in (*given, *named.values()) for level in np.array(value, object).ravel()]
+        levels = [
+            level
+            for value in (*positional_values, *keyword_values.values())
+            for level in np.array(value, object).ravel()
+        ]
         first_levels = tuple(dict.fromkeys((*map(str, levels), *(column.first_levels or ()))))
-        lists_all = name == "factor" and bool(levels) and "ref" not in named
+        lists_all = name == "factor" and bool(levels) and "ref" not in keyword_values
         return Column(column.name, first_levels, lists_all=lists_all or column.lists_all)
 
     def _read_constant(self, tree: ast.expr) -> Any:

@@ -1,8 +1,8 @@
-"""From the text of a formula to its response, terms and groups.
+"""Parsing the text of a formula into its response, terms and groups.
 
 formulaic divides the text into tokens, builds the tree of the operators, and decides which categories lose their first
 level. It gets a placeholder for each column and expression, so it never sees anything that it could run. The operators
-are expanded here, because that must stop as soon as there are too many terms.
+are expanded here, because the expansion must stop as soon as there are too many terms.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from dmtl.data.tables._formula.expressions import (
 __all__ = ["MOST_FEATURES", "Factor", "Formula", "Response", "parse_formula", "plan_coding"]
 
 MOST_FEATURES = 5000
-"""Of a whole formula. Its features are dense, and no mixed model takes so many."""
+"""The largest number of features of a formula. They are dense, and no mixed model can fit so many."""
 _MOST_PRODUCTS = 100 * MOST_FEATURES
-"""The most pairs of terms that one operator may form, of which most can be equal."""
+"""The largest number of pairs of terms that one operator may form. Most of the pairs can be duplicates."""
 _UNKNOWN_COLUMNS = "d0"
 """The placeholder of a dot before the table is read."""
 _EXAMPLE = "y ~ dose * arm + log(age) + (1 + dose | site)"
@@ -48,18 +48,18 @@ class Factor(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Its name in a summary."""
+        """The name of the factor in a summary."""
         return self.tree.name if isinstance(self.tree, Column) else self.text
 
     @property
     def width(self) -> int:
-        """The number of its features, unless it holds categories."""
+        """The number of features of the factor, unless it is categorical."""
         return self.tree.basis.width if isinstance(self.tree, Learner) else 1
 
 
 Term = tuple[Factor, ...]
 _Terms = dict[frozenset[str], tuple[str, ...]]
-"""The placeholders of some terms, by their set."""
+"""The ordered placeholders of each term, keyed by the set of these placeholders."""
 
 
 class Response(NamedTuple):
@@ -72,32 +72,32 @@ class Response(NamedTuple):
 
     @property
     def is_factor(self) -> bool:
-        """Whether the formula declares it to hold classes."""
+        """Whether the formula declares the response to be categorical."""
         (tree,) = parse_expression(self.expression)
         return isinstance(tree, Column) and tree.first_levels is not None
 
 
 class Formula(NamedTuple):
-    """What a formula says without the data."""
+    """A parsed formula, which does not depend on the data."""
 
     text: str
     response: Response
     terms: tuple[Term, ...]
-    """Without the intercept."""
+    """The fixed terms, without the intercept."""
     offset: str
     task: str
-    """Empty without a grouping term."""
+    """The column that names the tasks, or an empty string if there is no grouping term."""
     random: tuple[Term, ...]
     """The terms that differ between tasks, besides the intercept."""
     level: str
-    """The column that names groups of rows within a task; empty if there is none."""
+    """The column that names groups of rows within a task, or an empty string if there is none."""
     has_dot: bool
     random_lines: tuple[Term, ...] = ()
     """The terms whose first feature alone differs between tasks, as that of poly(x, 2) does for (x | site)."""
 
     @property
     def implies_counts(self) -> bool:
-        """Whether the offset is the logarithm of an exposure unless a loss is named: the response is no logarithm."""
+        """Whether the offset is a logarithm and the response is not, which suggests counts with an exposure."""
         logarithms = (np.log, np.log2, np.log10, np.log1p)
         is_logarithm = _adds(parse_expression(self.response.expression)[0], logarithms)
         return bool(self.offset) and _adds(parse_expression(self.offset)[0], [np.log]) and not is_logarithm
@@ -109,18 +109,18 @@ class Formula(NamedTuple):
 
     @property
     def columns(self) -> tuple[str, ...]:
-        """All columns that are named, but for those of the grouping terms."""
+        """All columns that the formula names, except those of the grouping terms."""
         return tuple(dict.fromkeys((*list_columns(*self.response[1:]), *self.predictors)))
 
     @property
     def declared(self) -> tuple[str, ...]:
-        """The columns that the formula declares to hold categories."""
+        """The columns that the formula declares to be categorical."""
         trees = [factor.tree for term in self.terms for factor in term]
         return tuple(tree.name for tree in trees if isinstance(tree, Column) and tree.first_levels is not None)
 
     @property
     def target(self) -> str:
-        """The column that only the response uses."""
+        """The first column that appears in the response and not among the predictors."""
         columns = [name for name in list_columns(*self.response[1:]) if name not in self.predictors]
         if not columns:
             raise _refuse(self.text, "has no column that stands on its left side alone", "Name the target before ~")
@@ -143,7 +143,7 @@ def _read_response(text: str) -> Response:
 
 @lru_cache(maxsize=8)
 def parse_formula(text: str, other_columns: tuple[str, ...] | None = None) -> Formula:
-    """Return a formula in which a dot stands for the ``other_columns``; raise ConfigError if it is not allowed."""
+    """Parse a formula in which a dot stands for the ``other_columns``; raise ConfigError if it is not allowed."""
     formulaic = optional_module("formula", "formulaic", "formulaic")
     response = _read_response(text)
     try:
@@ -153,14 +153,22 @@ def parse_formula(text: str, other_columns: tuple[str, ...] | None = None) -> Fo
         raise _refuse(text, f"cannot be read ({reason})", f"Write it as in {_EXAMPLE}") from None
 
 
-def plan_coding(terms: Sequence[Term], categorical: Collection[Factor]) -> list[list[list[tuple[Factor, bool]]]]:
-    """Return the products that make up each term. Each factor comes with whether it loses its first level."""
+def plan_coding(
+    terms: Sequence[Term], categorical_factors: Collection[Factor]
+) -> list[list[list[tuple[Factor, bool]]]]:
+    """Return the products that make up each term, as pairs of a factor and whether its first level is dropped."""
     import formulaic
     import pandas
 
-    factors = {f"f{index}": one for index, one in enumerate(dict.fromkeys(one for term in terms for one in term))}
+    factors = {
+        f"f{index}": term_factor
+        for index, term_factor in enumerate(dict.fromkeys(term_factor for term in terms for term_factor in term))
+    }
     names = {factor: name for name, factor in factors.items()}
-    rows = {name: pandas.Categorical([0, 1]) if one in categorical else [0.0, 1.0] for name, one in factors.items()}
+    rows = {
+        name: pandas.Categorical([0, 1]) if term_factor in categorical_factors else [0.0, 1.0]
+        for name, term_factor in factors.items()
+    }
     text = "+".join(["1", *(":".join(map(names.__getitem__, term)) for term in terms)])
     matrix: Any = formulaic.Formula(text).get_model_matrix(pandas.DataFrame(rows, index=[0, 1]), output="numpy")
     return [
@@ -170,7 +178,7 @@ def plan_coding(terms: Sequence[Term], categorical: Collection[Factor]) -> list[
 
 
 class _Parser:
-    """The right side of a formula, with placeholders f0, f1 .. for factors and o0, o1 .. for offsets."""
+    """A parser of a formula's right side, with the placeholders f0, f1, ... for factors and o0, o1, ... for offsets."""
 
     def __init__(self, text: str, other_columns: tuple[str, ...] | None) -> None:
         from formulaic.parser.algos import tokenize
@@ -184,30 +192,34 @@ class _Parser:
         self._right = " ".join(map(self._replace_token, tokenize(text.partition("~")[2])))
 
     def parse(self, response: Response) -> Formula:
-        """Return the formula."""
+        """Return the formula that consists of the given response and the parsed right side."""
         groupings = _GROUPING.findall(self._right)
-        fixed = _GROUPING.sub("g0", self._right)
-        if "|" in fixed:
+        fixed_text = _GROUPING.sub("g0", self._right)
+        if "|" in fixed_text:
             raise _refuse(self._text, "has a | outside a grouping term", "Write such a term as in (1 + dose | site)")
-        expanded = self._expand(fixed)
-        special = [term for term in expanded if any(name[0] != "f" for name in term)]
-        if any(len(term) > 1 for term in special) or len(special) < bool(groupings) + len(self._offsets):
+        all_terms = self._expand(fixed_text)
+        group_and_offset_terms = [term for term in all_terms if any(name[0] != "f" for name in term)]
+        if any(len(term) > 1 for term in group_and_offset_terms) or len(group_and_offset_terms) < bool(groupings) + len(
+            self._offsets
+        ):
             raise _refuse(self._text, "combines a grouping term or an offset with another term", "Join them by +")
-        terms = [term for term in expanded if term[0][0] == "f"]
+        terms = [term for term in all_terms if term[0][0] == "f"]
         task, slopes, level = self._read_groupings(groupings)
         fixed_terms = {frozenset(term): self._look_up(term) for term in terms}
-        lines = {strip_line(term[0].tree): term for term in fixed_terms.values() if len(term) == 1}
-        random = []
+        terms_by_linear_part = {strip_line(term[0].tree): term for term in fixed_terms.values() if len(term) == 1}
+        random_terms = []
         random_lines = []
         for slope in slopes:
-            first, *others = self._look_up(slope)
+            first_factor, *other_factors = self._look_up(slope)
             if frozenset(slope) in fixed_terms:
-                random.append(fixed_terms[frozenset(slope)])
-            elif not others and first.width == 1 and strip_line(first.tree) in lines:
-                random_lines.append(lines[strip_line(first.tree)])
+                random_terms.append(fixed_terms[frozenset(slope)])
+            elif (
+                not other_factors and first_factor.width == 1 and strip_line(first_factor.tree) in terms_by_linear_part
+            ):
+                random_lines.append(terms_by_linear_part[strip_line(first_factor.tree)])
             elif not (self._has_dot and self._other_columns is None):
-                way = "Add that term outside the group"
-                raise _refuse(self._text, "has a random slope without its fixed effect", way)
+                advice = "Add that term outside the group"
+                raise _refuse(self._text, "has a random slope without its fixed effect", advice)
         offset = " + ".join(f"({offset})" for offset in self._offsets) if self._offsets[1:] else "".join(self._offsets)
         return Formula(
             self._text,
@@ -215,7 +227,7 @@ class _Parser:
             (*fixed_terms.values(),),
             offset,
             task,
-            (*random,),
+            (*random_terms,),
             level,
             self._has_dot,
             (*random_lines,),
@@ -238,6 +250,7 @@ class _Parser:
         return text
 
     def _add_factor(self, text: str) -> str:
+        """Register a column or an expression as a factor, and return its placeholder."""
         _name_single(text)
         (tree,) = parse_expression(text)
         placeholder = self._placeholders.setdefault(tree, f"f{len(self._placeholders)}")
@@ -249,12 +262,12 @@ class _Parser:
         return tuple(self._factors[name] for name in term)
 
     def _expand(self, text: str) -> list[tuple[str, ...]]:
-        """Return the placeholders of each term but the intercept, main effects first."""
+        """Return the placeholders of each term except the intercept, with the main effects first."""
         from formulaic.parser import DefaultFormulaParser
 
-        expanded = self._expand_tree(DefaultFormulaParser().get_ast(text)).values()
+        all_terms = self._expand_tree(DefaultFormulaParser().get_ast(text)).values()
         terms = _collect(
-            tuple(name for name in term if name != _UNKNOWN_COLUMNS) for term in expanded if term != ("1",)
+            tuple(name for name in term if name != _UNKNOWN_COLUMNS) for term in all_terms if term != ("1",)
         )
         if any(name.isdecimal() for term in terms for name in term):
             raise self._refuse_numbers()
@@ -275,7 +288,7 @@ class _Parser:
         return terms
 
     def _combine(self, left: _Terms, operator: str, right: _Terms) -> _Terms:
-        """Return the terms that an operator makes, perhaps in ``left``."""
+        """Return the terms that an operator makes of its two operands. ``left`` may be changed in place."""
         if operator == "-":
             if frozenset("1") in right:
                 raise self._refuse_numbers()
@@ -297,8 +310,8 @@ class _Parser:
             return power
         parents = [tuple(name for term in left.values() for name in term)] if operator == "/" else left.values()
         products = self._multiply(parents, right.values())
-        kept = {"*": [*left.values(), *right.values()], "/": [*left.values()]}.get(operator, [])
-        return _collect([*kept, *products.values()])
+        operand_terms = {"*": [*left.values(), *right.values()], "/": [*left.values()]}.get(operator, [])
+        return _collect([*operand_terms, *products.values()])
 
     def _multiply(self, left: Collection[tuple[str, ...]], right: Collection[tuple[str, ...]]) -> _Terms:
         self._check_size(len(left) * len(right), _MOST_PRODUCTS)
@@ -306,17 +319,17 @@ class _Parser:
         self._check_size(len(products))
         return products
 
-    def _check_size(self, count: int, most: int = MOST_FEATURES) -> None:
-        if count > most:
+    def _check_size(self, count: int, max_count: int = MOST_FEATURES) -> None:
+        if count > max_count:
             raise _refuse(self._text, f"has more than {MOST_FEATURES:,} terms", "Name fewer columns or interactions")
 
     def _refuse_numbers(self) -> ConfigError:
-        way = "Leave out 0, -1 and other numbers: the model and each grouping term have an intercept"
-        return _refuse(self._text, "removes an intercept or multiplies a term", way)
+        advice = "Leave out 0, -1 and other numbers: the model and each grouping term have an intercept"
+        return _refuse(self._text, "removes an intercept or multiplies a term", advice)
 
     def _read_groupings(self, groupings: Sequence[tuple[str, str, str]]) -> tuple[str, list[tuple[str, ...]], str]:
-        """Return the column of the tasks, the terms that differ between them, and the column of the level within."""
-        slopes_of: dict[frozenset[str], list[tuple[str, ...]]] = {}
+        """Return the task column, the terms with random slopes, and the column of the groups within a task."""
+        slopes_by_group: dict[frozenset[str], list[tuple[str, ...]]] = {}
         for slopes, bar, groups in groupings:
             if "o" in slopes + groups:
                 raise _refuse(self._text, "has an offset in a grouping term", "Add it outside the group")
@@ -328,21 +341,29 @@ class _Parser:
                 names = frozenset(_name_single(factor.text) for factor in self._look_up(group))
                 if not all(isinstance(factor.tree, Column) for factor in self._look_up(group)):
                     raise _refuse(self._text, "groups by an expression", "Name a column after |")
-                slopes_of[names] = [*dict.fromkeys([*slopes_of.get(names, ()), *self._expand(slopes)])]
-        if not slopes_of:
+                slopes_by_group[names] = [*dict.fromkeys([*slopes_by_group.get(names, ()), *self._expand(slopes)])]
+        if not slopes_by_group:
             return "", [], ""
-        outer, *inner = sorted(slopes_of, key=len)
-        if len(outer) > 1 or len(inner) > 1 or any(len(names - outer) != 1 or not outer < names for names in inner):
+        outer_group, *inner_groups = sorted(slopes_by_group, key=len)
+        if (
+            len(outer_group) > 1
+            or len(inner_groups) > 1
+            or any(len(names - outer_group) != 1 or not outer_group < names for names in inner_groups)
+        ):
             raise _refuse(
                 self._text,
                 "has crossed groups, or more than one level within the task",
                 "If each group lies within one task, write it as in (1 | site/patient). Otherwise keep one grouping "
                 "term, and make the other column a fixed effect as in C(item)",
             )
-        if inner and slopes_of[inner[0]]:
-            way = "Write it as in (1 + dose | site) + (1 | site:patient)"
-            raise _refuse(self._text, "has a random slope at the level within the task", way)
-        return "".join(outer), slopes_of[outer], "".join(inner[0] - outer if inner else "")
+        if inner_groups and slopes_by_group[inner_groups[0]]:
+            advice = "Write it as in (1 + dose | site) + (1 | site:patient)"
+            raise _refuse(self._text, "has a random slope at the level within the task", advice)
+        return (
+            "".join(outer_group),
+            slopes_by_group[outer_group],
+            "".join(inner_groups[0] - outer_group if inner_groups else ""),
+        )
 
 
 def _adds(node: Node, functions: Collection[object]) -> bool:
@@ -353,21 +374,21 @@ def _adds(node: Node, functions: Collection[object]) -> bool:
 
 
 def _collect(terms: Iterable[tuple[str, ...]]) -> _Terms:
-    """Return each of some terms once, as it is first spelt, and without repeated factors."""
-    collected: _Terms = {}
+    """Return the distinct terms, each in the form in which it first occurs and without repeated factors."""
+    distinct_terms: _Terms = {}
     for term in terms:
-        if (key := frozenset(term)) not in collected:
-            collected[key] = tuple(dict.fromkeys(term))
-    return collected
+        if (key := frozenset(term)) not in distinct_terms:
+            distinct_terms[key] = tuple(dict.fromkeys(term))
+    return distinct_terms
 
 
 def _name_single(text: str) -> str:
-    """Return the name of an expression; raise ConfigError unless it is a single one, and has a column."""
-    tree, *others = parse_expression(text) or [0.0]
-    if others or not list_columns(text):
+    """Return the name of an expression; raise ConfigError unless the text is one expression that uses a column."""
+    tree, *other_trees = parse_expression(text) or [0.0]
+    if other_trees or not list_columns(text):
         raise ConfigError(visible(f"the formula cannot have {text[:80]!r}. Give one expression of columns there."))
     return tree.name if isinstance(tree, Column) else text
 
 
-def _refuse(text: str, fault: str, way: str) -> ConfigError:
-    return ConfigError(visible(f"the formula {text[:200]!r} {fault}. {way}."))
+def _refuse(text: str, fault: str, advice: str) -> ConfigError:
+    return ConfigError(visible(f"the formula {text[:200]!r} {fault}. {advice}."))

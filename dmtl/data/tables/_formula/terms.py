@@ -1,4 +1,4 @@
-"""A formula as the sites have agreed to apply it. It is stored with each model, and makes the features of any rows."""
+"""The encoded formula on which the sites have agreed. It is stored with each model and computes its features."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
     """One factor of a product."""
 
     text: str
-    """An expression; the name of a column if there is a ``first_level``."""
+    """An expression, or the name of a categorical column if ``first_level`` is not None."""
     first_level: int | None = None
-    """Of a column of categories: 1 if the reference level has no indicator, and otherwise 0."""
+    """For a categorical column, this is 1 if the reference level has no indicator, and otherwise 0."""
 
 
 class Term(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -35,7 +35,7 @@ class Term(msgspec.Struct, frozen=True, omit_defaults=True):
     features: tuple[str, ...]
     is_random: bool = False
     has_random_line: bool = False
-    """Whether its first feature differs between tasks, although the others may not."""
+    """Whether the first feature has a random slope, although the term's other features may not."""
 
 
 class Terms(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -45,7 +45,7 @@ class Terms(msgspec.Struct, frozen=True, omit_defaults=True):
     """The whole formula."""
     terms: tuple[Term, ...] = ()
     learnt: dict[str, tuple[float, ...]] = {}
-    """What each function such as ``scale(age)`` has learnt from the rows of all sites."""
+    """The parameters that each function such as ``scale(age)`` has learnt from the rows of all sites."""
     offset: str = ""
     offset_is_exposure: bool = False
     """Whether the offset is the logarithm of an exposure. Otherwise it is a known part of the target."""
@@ -64,7 +64,7 @@ class Terms(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def random_features(self) -> tuple[int, ...]:
-        """The numbers of the features that a grouping term names."""
+        """The indices of the features that a grouping term gives a random slope."""
         is_random = [
             term.is_random or (term.has_random_line and not index)
             for term in self.terms
@@ -73,7 +73,7 @@ class Terms(msgspec.Struct, frozen=True, omit_defaults=True):
         return tuple(np.flatnonzero(is_random).tolist())
 
     def compute_features(self, cells: Cells) -> Mat:
-        """Return the features (m, p) of some rows, NaN where a cell that they need is missing."""
+        """Return the features (m, p) of some rows, with NaN where a required cell is missing."""
         blocks = [np.zeros((cells.count, 0))]
         for parts in (parts for term in self.terms for parts in term.products):
             block = np.ones((cells.count, 1))
@@ -109,36 +109,36 @@ def name_features(
 
 
 class Cells(NamedTuple):
-    """The columns of one table, as expressions read them."""
+    """The access of expressions to the columns of one table, which has ``count`` rows."""
 
-    count: int  # type: ignore[assignment]  # hides the method of tuples
+    count: int  # type: ignore[assignment]  # This field hides the method of tuples.
     read_numbers: Callable[[Column], Vec]
     read_indicators: Callable[[str], Mat]
-    """Returns (m, levels) for a column of categories, NaN where a row has none."""
+    """A function that returns the indicators (m, levels) of a categorical column, with NaN for missing values."""
     describe_row: Callable[[int], str]
 
-    def evaluate(self, text: str, learnt: Mapping[str, Sequence[float]], tree: Node | None = None) -> Mat:
-        """Return the values (m, width) of an expression, or of a ``tree`` in it; raise ConfigError if one is infinite.
+    def evaluate(self, text: str, parameters: Mapping[str, Sequence[float]], tree: Node | None = None) -> Mat:
+        """Return the values (m, width) of an expression, or of its subexpression ``tree``.
 
-        They are NaN where one of its columns has a gap.
+        A value is NaN where one of the columns is missing. Raise ConfigError if any other value is not finite.
         """
         tree = parse_expression(text)[0] if tree is None else tree
         columns = {node: self.read_numbers(node) for node in walk(tree) if isinstance(node, Column)}
 
-        def compute(node: Node) -> Mat:
+        def evaluate_node(node: Node) -> Mat:
             if isinstance(node, Call):
-                return np.asarray(node.function(*map(compute, node.arguments)), np.float64)
+                return np.asarray(node.function(*map(evaluate_node, node.arguments)), np.float64)
             if isinstance(node, Learner):
-                return node.basis.apply(compute(node.argument)[:, 0], np.array(learnt[node.text]))
+                return node.basis.apply(evaluate_node(node.argument)[:, 0], np.array(parameters[node.text]))
             return columns[node][:, None] if isinstance(node, Column) else np.full((self.count, 1), node)
 
         with np.errstate(all="ignore"):
-            values = compute(tree)
+            values = evaluate_node(tree)
         has_gap: Mask = np.isnan([np.zeros(self.count), *columns.values()]).sum(axis=0) > 0
-        invalid = ~(np.isfinite(values).all(axis=1) | has_gap)
-        if invalid.any():
+        is_invalid = ~(np.isfinite(values).all(axis=1) | has_gap)
+        if is_invalid.any():
             raise TableError(
-                f"{self.describe_row(int(invalid.argmax()))}: {visible(text)} has no finite value there. Correct or "
+                f"{self.describe_row(int(is_invalid.argmax()))}: {visible(text)} has no finite value there. Correct or "
                 f"remove the row, or change the formula, as in log(x + 1) for a column with zeros."
             )
         return np.where(has_gap[:, None], np.nan, values)

@@ -1,4 +1,4 @@
-"""One codebook for each column of a run, from those of its files, and the names that it gives to levels."""
+"""Merging the codebooks of a run's files into one for each column, and naming levels by their labels."""
 
 from __future__ import annotations
 
@@ -31,45 +31,53 @@ __all__ = [
 
 
 class Declarations(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a table tells the others about its codes."""
+    """The report of one table to the other ranks on its codes and labels."""
 
     codebooks: dict[str, Codebook] = {}
     tasks: tuple[str, ...] = ()
     number: int = 0
-    """The number of its file, which several processes may share."""
+    """The number of the table's file, which several processes may share."""
     source_name: str = ""
     labelled: tuple[str, ...] = ()
-    """The columns in which every value has a label that is no number."""
+    """The columns in which every value has a non-numeric label."""
 
 
-def declare(table: Table, names: Sequence[str], source_name: str, gate: Gate, how: Reading) -> Declarations:
-    """Return the codebooks of some columns. A label may be a patient's name, so it passes the gate as a cell does."""
+def declare(table: Table, names: Sequence[str], source_name: str, gate: Gate, options: Reading) -> Declarations:
+    """Return the report of a table on the codebooks of the named columns.
+
+    A label may be a patient's name, so the disclosure rules apply to labels as they do to cells.
+    """
     codebooks = {}
     for name in names:
         if book := table.codebooks.get(name):
-            used = []
+            used_codes = []
             if book.labels:
                 column = table.text(name)
-                frequent = gate.select_frequent(column.values, np.bincount(column.codes).tolist())
-                used = [code for code in frequent if code in book.labels and code not in how.gaps]
-            labels = {code: book.labels[code] for code in used} if gate.active else book.labels
-            codebooks[name] = replace(book, labels=labels, levels=tuple(used))
-    if how.task in table.columns and table.get_codebook(how.task).labels:
-        codebooks[how.task] = table.codebooks[how.task]
-    labelled = tuple(name for name in names if how.labelled == "categories" and _has_only_words(table, name, how))
-    return Declarations(codebooks, tuple(table.sites(how).values), table.number, source_name, labelled)
+                frequent_codes = gate.select_frequent(column.values, np.bincount(column.codes).tolist())
+                used_codes = [code for code in frequent_codes if code in book.labels and code not in options.gaps]
+            labels = {code: book.labels[code] for code in used_codes} if gate.active else book.labels
+            codebooks[name] = replace(book, labels=labels, levels=tuple(used_codes))
+    if options.task in table.columns and table.get_codebook(options.task).labels:
+        codebooks[options.task] = table.codebooks[options.task]
+    labelled_columns = tuple(
+        name for name in names if options.labelled == "categories" and _has_only_words(table, name, options)
+    )
+    return Declarations(codebooks, tuple(table.sites(options).values), table.number, source_name, labelled_columns)
 
 
-def _has_only_words(table: Table, name: str, how: Reading) -> bool:
-    """Return whether every value of a column has a label that is no number."""
-    words = {code for code, label in table.get_codebook(name).labels.items() if kind_of(label) not in NUMBERS}
-    return bool(words) and words.issuperset(filter(None, as_names(table, name, how).values))
+def _has_only_words(table: Table, name: str, options: Reading) -> bool:
+    """Return whether every value of a column has a non-numeric label."""
+    labelled_codes = {code for code, label in table.get_codebook(name).labels.items() if kind_of(label) not in NUMBERS}
+    return bool(labelled_codes) and labelled_codes.issuperset(filter(None, as_names(table, name, options).values))
 
 
 def find_labelled_columns(
     answers: Sequence[Declarations], counts: Sequence[Mapping[str, Seen]], codebooks: Mapping[str, Codebook]
 ) -> list[str]:
-    """Return the columns that hold categories by their labels; ``counts`` has the cells of each table that answers."""
+    """Return the columns that are categorical because all their values have text labels.
+
+    ``counts`` holds the cell counts of each table, in the order of ``answers``.
+    """
 
     def is_labelled(name: str) -> bool:
         tables = zip(answers, counts, strict=True)
@@ -79,24 +87,25 @@ def find_labelled_columns(
     return [name for name, book in codebooks.items() if book.measure != "scale" and is_labelled(name)]
 
 
-def merge_codebooks(answers: Sequence[Declarations], how: Reading, notes: list[str]) -> dict[str, Codebook]:
+def merge_codebooks(answers: Sequence[Declarations], options: Reading, notes: list[str]) -> dict[str, Codebook]:
     """Return the codebooks of a run; raise ConfigError if its files give one label different codes."""
     files = {answer.number: answer for answer in answers}
-    merged = {}
+    codebooks = {}
     for name in sorted({name for answer in answers for name in answer.codebooks}):
         books = [answer.codebooks.get(name, Codebook()) for answer in files.values()]
-        if name == how.task:
-            merged[name] = _merge_tasks(name, books, answers)
+        if name == options.task:
+            codebooks[name] = _merge_tasks(name, books, answers)
             continue
         _check_same_codes(name, answers)
         measure, votes = Counter(book.measure for book in books).most_common(1)[0]
         labels = _merge_labels(name, books, notes)
-        missing = _merge_missing(name, answers, notes)
-        merged[name] = Codebook(labels, missing, measure if 2 * votes > len(books) else "")
-    return merged
+        missing_codes = _merge_missing(name, answers, notes)
+        codebooks[name] = Codebook(labels, missing_codes, measure if 2 * votes > len(books) else "")
+    return codebooks
 
 
 def _count_labels(books: Sequence[Codebook]) -> dict[str, Counter[str]]:
+    """Return, for each code, the number of codebooks that give it each label."""
     votes = defaultdict[str, Counter[str]](Counter)
     for book in books:
         for code, label in book.labels.items():
@@ -106,11 +115,14 @@ def _count_labels(books: Sequence[Codebook]) -> dict[str, Counter[str]]:
 
 
 def _merge_tasks(name: str, books: Sequence[Codebook], answers: Sequence[Declarations]) -> Codebook:
-    """Return the names of the tasks whose code is theirs alone."""
+    """Return the codebook of the task column, with the codes that have the same label in all files that label them.
+
+    Raise ConfigError if only some files label a code.
+    """
     votes = _count_labels(books)
-    unlabelled = {task for answer in answers if name not in answer.codebooks for task in answer.tasks}
+    unlabelled_tasks = {task for answer in answers if name not in answer.codebooks for task in answer.tasks}
     for code, names in votes.items():
-        if (code in unlabelled or code in names) and names.keys() != {code}:
+        if (code in unlabelled_tasks or code in names) and names.keys() != {code}:
             raise SharedError(
                 f"only some files label the code {shown(code)} of {name!r}, which would make two tasks of one. Give "
                 "all files the same labels."
@@ -119,11 +131,12 @@ def _merge_tasks(name: str, books: Sequence[Codebook], answers: Sequence[Declara
 
 
 def _merge_labels(name: str, books: Sequence[Codebook], notes: list[str]) -> dict[str, str]:
+    """Return the most common label of each code, and add a note if the files disagree."""
     votes = _count_labels(books)
-    if disputed := next((code for code, labels in votes.items() if len({*map(folded, labels)}) > 1), ""):
+    if disputed_code := next((code for code, labels in votes.items() if len({*map(folded, labels)}) > 1), ""):
         notes.append(
-            f"the files label the code {shown(disputed)} of {name!r} differently, and it is read as one value: "
-            f"{list_names(votes[disputed], 3)}"
+            f"the files label the code {shown(disputed_code)} of {name!r} differently, and it is read as one value: "
+            f"{list_names(votes[disputed_code], 3)}"
         )
     return {code: labels.most_common(1)[0][0] for code, labels in votes.items()}
 
@@ -135,9 +148,9 @@ def _check_same_codes(name: str, answers: Sequence[Declarations]) -> None:
         book = answer.codebooks.get(name, Codebook())
         for code in filter(book.labels.__contains__, book.levels):
             label = book.labels[code]
-            other_code, other = first_uses.setdefault(label, (code, answer))
-            if label not in (book.labels.get(other_code), other.codebooks[name].labels.get(code)):
-                fault = f"has the code {other_code} in {other.source_name} and {code} in {answer.source_name}"
+            other_code, other_answer = first_uses.setdefault(label, (code, answer))
+            if label not in (book.labels.get(other_code), other_answer.codebooks[name].labels.get(code)):
+                fault = f"has the code {other_code} in {other_answer.source_name} and {code} in {answer.source_name}"
                 raise _explain_other_codes(name, label, visible(fault))
 
 
@@ -147,23 +160,23 @@ def _explain_other_codes(name: str, label: str, fault: str) -> SharedError:
 
 
 def _merge_missing(name: str, answers: Sequence[Declarations], notes: list[str]) -> tuple[MissingCodes, ...]:
-    """Return the missing codes of all files. No file decides on the rows of another."""
-    declaring = defaultdict[MissingCodes, set[int]](set)
+    """Return the missing-value codes of all files. A code applies only to the tasks whose files declare it."""
+    files_by_codes = defaultdict[MissingCodes, set[int]](set)
     for answer in answers:
-        for missing in answer.codebooks.get(name, Codebook()).missing:
-            if all(isinstance(end, str) or np.isfinite(end) for end in (missing.low, missing.high)):
-                declaring[MissingCodes(missing.low, missing.high)].add(answer.number)
-    merged = []
-    for missing, files in declaring.items():
-        others = [answer for answer in answers if answer.number not in files]
+        for missing_codes in answer.codebooks.get(name, Codebook()).missing:
+            if all(isinstance(end, str) or np.isfinite(end) for end in (missing_codes.low, missing_codes.high)):
+                files_by_codes[MissingCodes(missing_codes.low, missing_codes.high)].add(answer.number)
+    merged_codes = []
+    for missing_codes, files in files_by_codes.items():
+        other_answers = [answer for answer in answers if answer.number not in files]
         tasks = {task for answer in answers if answer.number in files for task in answer.tasks}
-        tasks.difference_update(task for answer in others for task in answer.tasks)
-        if tasks or not others:
-            merged.append(replace(missing, tasks=tuple(sorted(tasks))) if others else missing)
-    if any(len(files) < len({answer.number for answer in answers}) for files in declaring.values()):
+        tasks.difference_update(task for answer in other_answers for task in answer.tasks)
+        if tasks or not other_answers:
+            merged_codes.append(replace(missing_codes, tasks=tuple(sorted(tasks))) if other_answers else missing_codes)
+    if any(len(files) < len({answer.number for answer in answers}) for files in files_by_codes.values()):
         advice = advise("data.gaps", None, "; {} names codes for all files")
         notes.append(f"the files have different missing codes for {name!r}, and each follows its own" + advice)
-    return tuple(merged)
+    return tuple(merged_codes)
 
 
 def name_categories(schema: Schema) -> Schema:
@@ -178,15 +191,19 @@ def name_categories(schema: Schema) -> Schema:
 
 
 def name_classes(schema: Schema, targets: Sequence[str], codes: tuple[str, ...]) -> tuple[Schema, tuple[str, ...]]:
-    """Return the schema with the codes of the classes, and their names if all targets agree on these."""
-    names, *others = {_name_levels(target, codes, schema.get_codebook(target)) for target in targets}
-    if others or names == codes:
+    """Return the schema with the codes of the classes, and the names of the classes.
+
+    The names are the labels if all targets agree on them, and otherwise the codes.
+    """
+    names, *conflicting_names = {_name_levels(target, codes, schema.get_codebook(target)) for target in targets}
+    if conflicting_names or names == codes:
         return schema, codes
     codebooks = {target: replace(schema.codebooks[target], levels=codes) for target in targets}
     return replace(schema, codebooks=schema.codebooks | codebooks, has_text_classes=True), names
 
 
 def _name_levels(name: str, codes: Sequence[str], book: Codebook) -> tuple[str, ...]:
+    """Return the names of some codes; raise ConfigError if a label also occurs as a text in the column."""
     texts = {code for code in codes if kind_of(code) not in NUMBERS}
     for code in codes:
         if code not in texts and book.labels.get(code) in texts:
@@ -194,24 +211,42 @@ def _name_levels(name: str, codes: Sequence[str], book: Codebook) -> tuple[str, 
     return tuple(book.name_codes(codes).values())
 
 
-def describe_labels(schema: Schema, labelled: Collection[str], has_classes: bool, how: Reading) -> Iterator[str]:
-    """Yield notes on how columns with labels are read; those that are ``labelled`` have one for every value."""
+def describe_labels(
+    schema: Schema, labelled_columns: Collection[str], has_classes: bool, options: Reading
+) -> Iterator[str]:
+    """Yield notes on how columns with value labels are read.
+
+    ``labelled_columns`` names those with a label for every value.
+    """
     books = schema.codebooks
-    declared = {*how.text, *(how.formula.declared if how.formula else ())}
-    declared.update(name for name, book in books.items() if book.measure)
-    if inferred := [name for name in schema.categories if name in labelled and name not in declared]:
-        as_numbers = advise("data.labelled", "numbers", "; {} reads their codes as numbers")
-        yield f"columns whose values all have labels are read as categories: {list_names(inferred)}" + as_numbers
-    features = [name for name in schema.columns if name in books]
-    numeric = [name for name in features if name not in schema.categories and books[name].labels]
-    if numeric:
-        undeclared = [name for name in numeric if books[name].measure != "scale" and len(books[name].labels) > 1]
-        as_categories = (
-            advise("data.text", (*how.text, *undeclared[:10]), "; {} makes categories") if undeclared else ""
+    declared_columns = {*options.text, *(options.formula.declared if options.formula else ())}
+    declared_columns.update(name for name, book in books.items() if book.measure)
+    if inferred_columns := [
+        name for name in schema.categories if name in labelled_columns and name not in declared_columns
+    ]:
+        numbers_advice = advise("data.labelled", "numbers", "; {} reads their codes as numbers")
+        yield (
+            f"columns whose values all have labels are read as categories: {list_names(inferred_columns)}"
+            + numbers_advice
         )
-        as_gaps = advise("data.gaps", None, "; name labels that mean no value in {}")
-        yield f"columns with value labels are read as numbers: {list_names(numeric)}" + as_categories + as_gaps
-    for name in () if has_classes or how.loss else how.targets:
+    features = [name for name in schema.columns if name in books]
+    numeric_columns = [name for name in features if name not in schema.categories and books[name].labels]
+    if numeric_columns:
+        undeclared_columns = [
+            name for name in numeric_columns if books[name].measure != "scale" and len(books[name].labels) > 1
+        ]
+        categories_advice = (
+            advise("data.text", (*options.text, *undeclared_columns[:10]), "; {} makes categories")
+            if undeclared_columns
+            else ""
+        )
+        gaps_advice = advise("data.gaps", None, "; name labels that mean no value in {}")
+        yield (
+            f"columns with value labels are read as numbers: {list_names(numeric_columns)}"
+            + categories_advice
+            + gaps_advice
+        )
+    for name in () if has_classes or options.loss else options.targets:
         if schema.get_codebook(name).labels:
-            as_classes = advise("loss", "softmax", "; {} takes them as classes")
-            yield f"the target {name!r} has value labels, and its codes are read as numbers" + as_classes
+            classes_advice = advise("loss", "softmax", "; {} takes them as classes")
+            yield f"the target {name!r} has value labels, and its codes are read as numbers" + classes_advice

@@ -1,4 +1,4 @@
-"""Codebooks applied to cells: those of a file to its own rows, and those of a model to new rows."""
+"""Applying a file's codebooks to its own rows, and a model's codebooks to new rows."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from dmtl.data.tables.table import Reading, Table, Text, shown
 __all__ = ["attach_codebooks", "make_task_order", "recode_for_model"]
 
 
-def attach_codebooks(table: Table, codebooks: Mapping[str, Codebook], how: Reading) -> Table:
-    """Return the table of a file with its codebooks, with gaps for its missing codes, and with its tasks named."""
+def attach_codebooks(table: Table, codebooks: Mapping[str, Codebook], options: Reading) -> Table:
+    """Return the table with its codebooks attached, its missing-value codes blanked and its tasks named by label."""
     columns = dict(table.columns)
-    attached = {}
-    gap_labels = {gap for gap in how.gaps if kind_of(gap) not in NUMBERS}
+    table_codebooks = {}
+    gap_labels = {gap for gap in options.gaps if kind_of(gap) not in NUMBERS}
     for name, book in codebooks.items():
         column = columns.get(name)
         if column is None or not _holds_codes(column):
@@ -32,77 +32,85 @@ def attach_codebooks(table: Table, codebooks: Mapping[str, Codebook], how: Readi
         codes = [code for code, label in book.labels.items() if label in gap_labels]
         values = [code if isinstance(column, Text) else float(code) for code in codes]
         book = replace(book, missing=(*book.missing, *map(MissingCodes, values, values)))
-        for missing in book.missing:
-            column = blank_cells(column, _find_rows(column, missing))
-        if name == how.task and book.labels:
+        for missing_codes in book.missing:
+            column = blank_cells(column, _find_rows(column, missing_codes))
+        if name == options.task and book.labels:
             tasks = Text.of(column)
-            book = Codebook(_name_tasks(tasks.values, book, how))
+            book = Codebook(_name_tasks(tasks.values, book, options))
             column = _translate(tasks, book.labels)
         columns[name] = column
         if book != Codebook():
-            attached[name] = book
-    return table._replace(columns=columns, codebooks=attached, holds_codes=True)
+            table_codebooks[name] = book
+    return table._replace(columns=columns, codebooks=table_codebooks, holds_codes=True)
 
 
-def _name_tasks(codes: Sequence[str], book: Codebook, how: Reading) -> dict[str, str]:
-    """Return the name of each task. A task that a model knows by its code keeps that name."""
-    learnt = how.model.get_codebook(how.task).labels if how.model else {}
-    known = {*how.model_names.get(how.task, ())}
+def _name_tasks(codes: Sequence[str], book: Codebook, options: Reading) -> dict[str, str]:
+    """Return the name of each task's code. A task that the model knows by its code keeps the code as its name."""
+    model_labels = options.model.get_codebook(options.task).labels if options.model else {}
+    model_tasks = {*options.model_names.get(options.task, ())}
     labels = {code: book.labels[code] for code in codes if code in book.labels}
-    if not learnt and _knows_codes(known, codes, labels):
+    if not model_labels and _knows_codes(model_tasks, codes, labels):
         labels = {}
-    numbered = known - {*learnt.values()}
-    labels = {code: label for code, label in labels.items() if label in known or code not in numbered}
-    labels |= {code: name for code, name in learnt.items() if code not in labels or name == f"{labels[code]} ({code})"}
+    unlabelled_tasks = model_tasks - {*model_labels.values()}
+    labels = {code: label for code, label in labels.items() if label in model_tasks or code not in unlabelled_tasks}
+    labels |= {
+        code: name for code, name in model_labels.items() if code not in labels or name == f"{labels[code]} ({code})"
+    }
     return Codebook(labels).name_codes(filter(None, codes))
 
 
 def _knows_codes(names: Collection[str], codes: Sequence[str], labels: Mapping[str, str]) -> bool:
-    """Return whether a model that has seen no codebook has more of the codes than of their labels as its names."""
+    """Return whether the ``names`` of a model without a codebook match more of the codes than of their labels."""
     return len({*codes}.intersection(names)) > len({labels.get(code, code) for code in codes}.intersection(names))
 
 
 def make_task_order(tables: Sequence[Table], task_column: str) -> Callable[[str], Any]:
-    """Return a key that sorts tasks by their codes, also where the name of a target follows theirs."""
+    """Return a key that sorts tasks by their codes, even if a target's name is appended as in ``north/y1``."""
     codes = {name: code for table in tables for code, name in table.get_codebook(task_column).labels.items()}
 
-    def order(name: str) -> Any:
+    def make_sort_key(name: str) -> Any:
         task, slash, target = (name, "", "") if name in codes else name.rpartition("/")
         return name_order(codes.get(task, task) + slash + target), name_order(name)
 
-    return order if codes else name_order
+    return make_sort_key if codes else name_order
 
 
-def recode_for_model(table: Table, how: Reading) -> Table:
-    """Return new rows with the codes and gaps of the model's own table, whether they have codes or labels."""
-    if not how.model or table.unit == "array":
+def recode_for_model(table: Table, options: Reading) -> Table:
+    """Return new rows, which may hold codes or labels, with the model's codes and missing values."""
+    if not options.model or table.unit == "array":
         return table
     columns = dict(table.columns)
     codebooks = dict(table.codebooks)
     notes = list(table.notes)
-    task_book = how.model.get_codebook(how.task)
-    if task_book.labels and how.task in columns and not table.get_codebook(how.task).labels:
-        columns[how.task] = _translate(Text.of(_read_codes(table, how.task, task_book, notes)), task_book.labels)
-        codebooks[how.task] = task_book
-    needed = {*how.model.columns, *how.row_values, *(() if how.features else how.targets)}
+    task_book = options.model.get_codebook(options.task)
+    if task_book.labels and options.task in columns and not table.get_codebook(options.task).labels:
+        columns[options.task] = _translate(
+            Text.of(_read_codes(table, options.task, task_book, notes)), task_book.labels
+        )
+        codebooks[options.task] = task_book
+    needed_columns = {*options.model.columns, *options.row_values, *(() if options.features else options.targets)}
     for name, column in table.columns.items():
-        if name not in needed or not _holds_codes(column):
+        if name not in needed_columns or not _holds_codes(column):
             continue
-        book = how.model.get_codebook(name)
+        book = options.model.get_codebook(name)
         if table.get_codebook(name).labels:
-            levels = how.model.categories.get(name) or how.model_names.get(name, ())
+            levels = options.model.categories.get(name) or options.model_names.get(name, ())
             column = _match_labels(table, name, book, {*levels}, notes)
         elif book.labels:
             column = _read_codes(table, name, book, notes)
         if column is not table.columns[name]:
             codebooks[name] = book
-        for missing in book.missing:
-            rows = _find_rows(column, missing)
-            if missing.tasks and rows.any():
-                tasks = Text.of(columns[how.task]) if how.task in columns else Text.repeated(how.site, len(rows))
-                is_declared = tasks.where({*missing.tasks}.__contains__)
-                if (others := rows & ~is_declared).any():
-                    location = table.at(name, int(others.argmax()))
+        for missing_codes in book.missing:
+            rows = _find_rows(column, missing_codes)
+            if missing_codes.tasks and rows.any():
+                tasks = (
+                    Text.of(columns[options.task])
+                    if options.task in columns
+                    else Text.repeated(options.site, len(rows))
+                )
+                is_declared = tasks.where({*missing_codes.tasks}.__contains__)
+                if (undeclared_rows := rows & ~is_declared).any():
+                    location = table.at(name, int(undeclared_rows.argmax()))
                     notes.append(f"{location} is read as a value, although other tasks of the run had it as a gap")
                 rows &= is_declared
             column = blank_cells(column, rows)
@@ -111,19 +119,23 @@ def recode_for_model(table: Table, how: Reading) -> Table:
 
 
 def _match_labels(table: Table, name: str, book: Codebook, levels: Collection[str], notes: list[str]) -> Any:
-    """Return a column that has labels of its own in the model's codes. A label that the model knows decides."""
+    """Translate a column that has its own labels into the model's codes, matching the labels that the model knows."""
     column = table.text(name)
-    own = table.get_codebook(name).labels
-    labels = {code: own[code] for code in column.values if code in own and own[code] != book.labels.get(code)}
+    file_labels = table.get_codebook(name).labels
+    labels = {
+        code: file_labels[code]
+        for code in column.values
+        if code in file_labels and file_labels[code] != book.labels.get(code)
+    }
     if not book.labels:  # The model may have learnt the labels as texts.
         keeps_codes = not levels or _knows_codes(levels, column.values, labels)
         return table.columns[name] if keeps_codes else _translate(column, labels)
-    index = book.index_labels()
-    codes = {code: index[label] for code, label in labels.items() if label in index}
-    if relabelled := next((code for code in labels if code in book.labels and code not in codes), ""):
+    code_by_label = book.index_labels()
+    codes = {code: code_by_label[label] for code, label in labels.items() if label in code_by_label}
+    if relabelled_code := next((code for code in labels if code in book.labels and code not in codes), ""):
         notes.append(
-            f"{table.at(name)} labels a code {shown(own[relabelled])} that was {shown(book.labels[relabelled])} in "
-            "the run, and it is read as the latter"
+            f"{table.at(name)} labels a code {shown(file_labels[relabelled_code])} that was "
+            f"{shown(book.labels[relabelled_code])} in the run, and it is read as the latter"
         )
     if not codes:
         return table.columns[name]
@@ -132,31 +144,38 @@ def _match_labels(table: Table, name: str, book: Codebook, levels: Collection[st
 
 
 def _read_codes(table: Table, name: str, book: Codebook, notes: list[str]) -> Any:
-    """Return the codes of a column of codes or labels; raise ConfigError if it could be either."""
+    """Return a column of codes or labels as codes; raise ConfigError if its cells could be either."""
     column = table.columns[name]
-    index = {label: code for label, code in book.index_labels().items() if label != code}
-    doubtful = {label for label in index if label in book.labels or kind_of(label) in NUMBERS}
+    code_by_label = {label: code for label, code in book.index_labels().items() if label != code}
+    ambiguous_labels = {label for label in code_by_label if label in book.labels or kind_of(label) in NUMBERS}
     if not isinstance(column, Text):
-        if doubtful and not table.holds_codes and doubtful.difference(book.labels) & {*table.text(name).values}:
+        if (
+            ambiguous_labels
+            and not table.holds_codes
+            and ambiguous_labels.difference(book.labels) & {*table.text(name).values}
+        ):
             notes.append(f"{table.at(name)} holds numbers, which are read as codes; if they are labels, give texts")
         return column
     cells = {*column.values}
-    if doubtful & cells and name not in table.orders:  # A Categorical holds labels.
-        has_labels = not table.holds_codes and any(cell in index and cell not in book.labels for cell in cells)
+    if ambiguous_labels & cells and name not in table.orders:  # A Categorical holds labels.
+        has_labels = not table.holds_codes and any(cell in code_by_label and cell not in book.labels for cell in cells)
         has_codes = table.holds_codes or bool(cells.intersection(book.labels).difference(book.labels.values()))
         if has_labels == has_codes:
             advice = "Give the rows as a file of Stata or SPSS, or as a frame with the codes as numbers."
             raise TableError(
-                f"{table.at(name)} has {shown(min(doubtful & cells))}, which may be a code or a label. {advice}",
+                f"{table.at(name)} has {shown(min(ambiguous_labels & cells))}, which may be a code or a label. "
+                f"{advice}",
                 f"{table.at(name)} may hold codes or labels. {advice}",
             )
         if has_codes:
-            index = {label: code for label, code in index.items() if label not in doubtful}
-    spellings = Counter(map(folded, index))
-    by_spelling = {folded(label): code for label, code in index.items() if spellings[folded(label)] == 1}
-    others = cells.difference(book.labels, book.levels)
-    respelt = {cell: by_spelling[folded(cell)] for cell in others if folded(cell) in by_spelling}
-    return _translate(column, respelt | {f"{code}.0": code for code in book.labels} | index)
+            code_by_label = {label: code for label, code in code_by_label.items() if label not in ambiguous_labels}
+    spelling_counts = Counter(map(folded, code_by_label))
+    code_by_spelling = {
+        folded(label): code for label, code in code_by_label.items() if spelling_counts[folded(label)] == 1
+    }
+    unknown_cells = cells.difference(book.labels, book.levels)
+    code_by_cell = {cell: code_by_spelling[folded(cell)] for cell in unknown_cells if folded(cell) in code_by_spelling}
+    return _translate(column, code_by_cell | {f"{code}.0": code for code in book.labels} | code_by_label)
 
 
 def _holds_codes(column: Any) -> bool:
@@ -167,10 +186,10 @@ def _translate(column: Text, replacements: Mapping[str, str]) -> Text:
     return column.mapped(lambda cell: replacements.get(cell, cell))
 
 
-def _find_rows(column: Any, missing: MissingCodes) -> Mask:
-    """Return which rows have one of these missing codes."""
-    low = missing.low
-    high = missing.high
+def _find_rows(column: Any, missing_codes: MissingCodes) -> Mask:
+    """Return the mask of the rows that hold one of the given missing-value codes."""
+    low = missing_codes.low
+    high = missing_codes.high
     if isinstance(low, str) or isinstance(high, str):
         return Text.of(column).where(lambda cell: cell == low)
     if isinstance(column, Text):

@@ -1,4 +1,4 @@
-"""What a file, or a run, says about the codes of one column."""
+"""The labels and missing-value codes that a file or a run declares for one column."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ __all__ = ["Codebook", "MissingCodes"]
 
 
 class MissingCodes(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A closed range of numbers, or a single text, that stands for no value."""
+    """A closed range of numbers, or a single text, that marks a missing value."""
 
     low: float | str
     high: float | str
     tasks: tuple[str, ...] = ()
-    """The tasks whose files declare it; empty if all do."""
+    """The tasks whose files declare these codes. It is empty if all files do."""
 
 
 class Codebook(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -28,25 +28,25 @@ class Codebook(msgspec.Struct, frozen=True, omit_defaults=True):
     """The label of each code that has one."""
     missing: tuple[MissingCodes, ...] = ()
     measure: str = ""
-    """The declared level of measurement: nominal, ordinal or scale; empty if there is none."""
+    """The declared level of measurement (nominal, ordinal or scale), or an empty string."""
     levels: tuple[str, ...] = ()
-    """In a schema, the codes of the categories or classes in their order. In a survey, the labelled codes in use."""
+    """The ordered codes of the categories or classes in a schema, or the labelled codes in use in a table's report."""
 
     def name_codes(self, codes: Iterable[str]) -> dict[str, str]:
-        """Return a distinct name for each code: its label, followed by the code if another has that name too."""
+        """Return a distinct name for each code, which is its label, followed by the code if labels coincide."""
         names = {code: self.labels.get(code, code) for code in codes}
         while True:
-            uses = Counter(map(folded, names.values()))
-            shared = [code for code, name in names.items() if uses[folded(name)] > 1 and name != code]
-            names |= {code: f"{names[code]} ({code})" for code in shared}
+            name_counts = Counter(map(folded, names.values()))
+            clashing_codes = [code for code, name in names.items() if name_counts[folded(name)] > 1 and name != code]
+            names |= {code: f"{names[code]} ({code})" for code in clashing_codes}
             if len({*names.values()}) == len(names):
                 return names
 
     def index_labels(self) -> dict[str, str]:
-        """Return the code of each label that belongs to a single code, and of the names that tell others apart."""
-        uses = Counter(self.labels.values())
+        """Return a mapping to the codes from the unambiguous labels and from names of the form ``label (code)``."""
+        label_counts = Counter(self.labels.values())
         index = {f"{label} ({code})": code for code, label in self.labels.items()}
-        index |= {label: code for code, label in self.labels.items() if uses[label] == 1}
+        index |= {label: code for code, label in self.labels.items() if label_counts[label] == 1}
         return index | {name: code for code, name in self.name_codes(self.levels).items() if code in self.labels}
 
     def find_code(self, level: str) -> str:
