@@ -1,4 +1,4 @@
-"""Tasks: losses on one flat parameter vector, one file each."""
+"""Tasks, which are losses on one flat parameter vector. Each task has its own module."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ COMPONENTS = {
         "torch": "torch:Torch",
     },
 }
-"""kind -> command-line name -> module:class"""
+"""The ``module:class`` of each component, by its kind and its name on the command line."""
 
 if TYPE_CHECKING:
     from dmtl.tasks._cnn import CNN as CNN

@@ -1,4 +1,4 @@
-"""Classification: one-hot targets, class probabilities, and their metrics."""
+"""One-hot targets, class probabilities and metrics for classification tasks."""
 
 from __future__ import annotations
 
@@ -14,46 +14,54 @@ __all__ = ["class_metrics", "cross_entropies", "labels", "one_hot", "probabiliti
 
 
 def labels(y: Vec, classes: int) -> Vec:
-    """Return ``y`` (m,); raise ConfigError unless it holds whole numbers 0 .. classes - 1."""
+    """Return the labels ``y`` (m,), or raise ConfigError unless all are integers from 0 to ``classes - 1``."""
     if not ((y >= 0) & (y < classes) & (y % 1 == 0)).all():
         raise ConfigError(f"the data have a label that is none of 0 .. {classes - 1}. Number the classes from 0.")
     return y
 
 
 def one_hot(y: Vec, classes: int) -> Targets:
-    """Return labels (m,) as rows (m, classes) with a single 1, column by column in memory."""
+    """Return the labels ``y`` (m,) as one-hot rows (m, classes), stored in column-major order."""
     return np.asfortranarray(np.equal.outer(labels(y, classes), np.arange(classes)), dtype=np.float64)
 
 
 def probabilities(scores: Mat) -> Mat:
-    """Return the rows exp(z) / sum exp(z), (m, classes), without overflow."""
+    """Return the softmax of each row of ``scores`` (m, classes), computed without overflow."""
     powers: Mat = np.exp(scores - scores.max(axis=1, keepdims=True))
     powers /= powers.sum(axis=1, keepdims=True)
     return powers
 
 
 def cross_entropies(scores: Mat, y: Targets) -> Vec:
-    """Return (m,) log sum exp(z) - z'y of each row of ``scores`` and of one-hot ``y``, both (m, classes)."""
+    """Return the cross-entropy (m,) of each row of ``scores`` with the one-hot ``y``, both (m, classes)."""
     z = scores - scores.max(axis=1, keepdims=True)
     losses: Vec = np.log(np.exp(z).sum(axis=1)) - (z * y).sum(axis=1)
     return losses
 
 
-def class_metrics(share: Mat, y: Targets, weights: Vec | None = None) -> dict[str, float]:
-    """Return error and loss of class probabilities ``share`` (m, classes); the lowest of equal classes is predicted."""
+def class_metrics(class_probabilities: Mat, y: Targets, weights: Vec | None = None) -> dict[str, float]:
+    """Return the error rate and the cross-entropy of predicted class probabilities (m, classes).
+
+    Of several equally probable classes, the one with the lowest label is predicted.
+    """
     label = y.argmax(axis=1)
-    kept = np.maximum(share[np.arange(len(label)), label], np.finfo(share.dtype).tiny)
-    error = np.average(share.argmax(axis=1) != label, weights=weights)
-    return {"error": float(error), "loss": -float(np.average(np.log(kept), weights=weights))}
+    label_probabilities = np.maximum(
+        class_probabilities[np.arange(len(label)), label], np.finfo(class_probabilities.dtype).tiny
+    )
+    error = np.average(class_probabilities.argmax(axis=1) != label, weights=weights)
+    return {"error": float(error), "loss": -float(np.average(np.log(label_probabilities), weights=weights))}
 
 
 def report_classes(parts: Parts, predict: Callable[[Part], Mat]) -> dict[str, float]:
-    """Return the metrics of predicted class probabilities (m, classes), as ``report``."""
+    """Return the training loss and the held-out and test metrics of a classifier.
 
-    def measure(part: Part) -> dict[str, float]:
+    ``predict`` returns the class probabilities (m, classes) of some rows.
+    """
+
+    def measure_part(part: Part) -> dict[str, float]:
         return class_metrics(predict(part), part.y, part.weights)
 
-    train_loss = measure(parts.train)["loss"]
-    if parts.train.weights is not None:  # the objective divides by the number of rows, and metrics by the weights
+    train_loss = measure_part(parts.train)["loss"]
+    if parts.train.weights is not None:  # The objective divides by the row count, metrics by the total weight.
         train_loss *= float(parts.train.weights.mean())
-    return report(parts, train_loss, measure)
+    return report(parts, train_loss, measure_part)

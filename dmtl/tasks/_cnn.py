@@ -1,4 +1,4 @@
-"""A small convolutional network for images, on the machinery of the task ``torch``."""
+"""A small convolutional neural network for images, built on the task ``torch``."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ from dmtl.tasks.torch import Torch, TorchTask, build_module_task
 __all__ = ["CNN", "LOSS_ROWS", "STEP_SIZE", "CNNTask", "make_unflatten"]
 
 STEP_SIZE = 0.1
-"""For a method that has no default of its own for neural networks."""
+"""The step size for methods that have no default of their own for neural networks."""
 LOSS_ROWS = 256
-"""The most training rows on which the loss of a run with mini-batches is measured."""
+"""The maximum number of training rows on which the loss of a run with mini-batches is measured."""
 _KERNEL = 5
 _SMALLEST_UNPADDED = 16
-"""Two convolutions and poolings leave nothing of a shorter side."""
+"""The shortest side of an image, in pixels, that survives two convolutions and poolings without padding."""
 _MOST_CHANNELS = 4
 _LAST_SCORED: list[Any] = []
-"""The settings and parameters of the last model that was scored, weak references to the rows, and its metrics."""
+"""A cache of the last evaluation: its settings and parameters, weak references to its rows, and its metrics."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +75,7 @@ class CNN(RidgeSettings, Rescalable):
             raise ConfigError(f"'cnn' has shape={self.shape!r}. Give two or three axes, such as 28x28 or 3x32x32.")
 
     def on(self, place: int) -> CNN:
-        """Return the settings for the ``place``-th rank of a machine: the ranks take its GPUs in turn."""
+        """Return the settings for the rank with the index ``place`` on its machine. Ranks take the GPUs in turn."""
         import_torch("cnn")
         return replace(self, device=device_of(self.device, place))
 
@@ -85,24 +85,25 @@ class CNN(RidgeSettings, Rescalable):
         make_network = partial(_make_network, self._choose_shape(data.x.shape[1]))
         settings = Torch("", batch=self.batch, device=self.device, l2=self.l2)
         task = build_module_task(settings, "cnn", make_network, data)
-        values: dict[str, Any] = {field.name: getattr(task, field.name) for field in fields(task) if field.init}
-        values["settings"] = self
-        return CNNTask(**values)
+        field_values: dict[str, Any] = {field.name: getattr(task, field.name) for field in fields(task) if field.init}
+        field_values["settings"] = self
+        return CNNTask(**field_values)
 
     def _choose_shape(self, features: int) -> tuple[int, ...]:
+        """Return the shape of one image, or raise ConfigError if it does not match the number of ``features``."""
         shape = tuple(map(int, self.shape.split("x"))) if self.shape else (isqrt(features),) * 2
         if prod(shape) != features:
-            wanted = f"images of {self.shape}" if self.shape else "square images"
+            expected_images = f"images of {self.shape}" if self.shape else "square images"
             raise ConfigError(
-                f"'cnn' needs {wanted}, and the rows have {features} features. Give the axes of an image, as in "
-                f"cnn:shape=3x32x32, or use the loss 'mlp'."
+                f"'cnn' needs {expected_images}, and the rows have {features} features. Give the axes of an image, "
+                f"as in cnn:shape=3x32x32, or use the loss 'mlp'."
             )
         return shape
 
 
 @dataclass(frozen=True, eq=False)
 class CNNTask(TorchTask):
-    """The network bound to data; see ``CNN``."""
+    """The convolutional neural network bound to data; see ``CNN``."""
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
         """Return f(w): on a mini-batch with ``rng``, and otherwise on a fixed sample of the training rows."""
@@ -113,24 +114,29 @@ class CNNTask(TorchTask):
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         # All ranks begin with the same model, so a process scores it only once on the common test set.
         key = self.settings, w.tobytes()
-        last = _LAST_SCORED[:]
-        if last and last[0] == key and last[1]() is part.x and last[2]() is part.y:
-            return dict(last[3])
+        cache = _LAST_SCORED[:]
+        if cache and cache[0] == key and cache[1]() is part.x and cache[2]() is part.y:
+            return dict(cache[3])
         metrics = super()._metrics(part, w)
         _LAST_SCORED[:] = key, ref(part.x), ref(part.y), metrics
         return metrics
 
     @cached_property
     def _loss_sample(self) -> Part:
+        """The fixed sample of training rows on which the loss is reported."""
         return select_rows(self.parts.train, np.flatnonzero(self._choose_rows(LOSS_ROWS, by_groups=False)))
 
 
 def _has_channels_last(shape: tuple[int, ...]) -> bool:
+    """Return whether an image of this shape is taken to have its channels on the last axis, or to have only one."""
     return len(shape) == 2 or shape[2] <= _MOST_CHANNELS < shape[0] or shape[2] < min(shape[:2])
 
 
 def make_unflatten(shape: tuple[int, ...]) -> Any:
-    """Return a module that turns rows into images (m, channels, height, width), from the axes of one stored image."""
+    """Return a module that reshapes rows into images (m, channels, height, width).
+
+    ``shape`` is the shape of one image as the data store it.
+    """
     torch = import_torch("cnn")
     base: Any = torch.nn.Module
 

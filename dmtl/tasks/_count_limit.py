@@ -6,18 +6,20 @@ The exponential turns a moderate error of a score into an enormous count. Such e
 to few rows, from a size that enters without its logarithm, and from attacks. So a predicted rate is limited to a small
 multiple of the largest rate in the task's training rows. The exposure multiplies the rate afterwards.
 
-A forecast of growth must exceed that. The limit therefore rises at the model's own slope along three kinds of columns:
+A forecast of growth must be able to exceed this limit. The limit therefore rises at the model's own slope along three
+kinds of columns:
 
-* Evenly spaced ones, such as years or doses. They need no evidence, so a small task can use a trend that it has learnt
-  from the others.
-* Those whose slope is significant in the task's own rows, unless these show that the growth slows down.
-* Those that are constant in these rows, such as a category that only other tasks have.
+* Evenly spaced columns, such as years or doses. They need no evidence, so a small task can use a trend that it has
+  learnt from the others.
+* Columns whose slope is significant in the task's own rows, unless these rows show that the growth slows down.
+* Columns that are constant in these rows, such as a category that only other tasks have.
 
-It follows the first kind much further than the others. A column with a long tail towards larger counts never qualifies.
-It is usually a size, whose slope can be highly significant although the counts are merely proportional to it.
+The limit follows the first kind much further than the others. A column with a long tail towards larger counts never
+qualifies. Such a column is usually a size, whose slope can be highly significant although the counts are merely
+proportional to it.
 
-The limit depends on the model and on the task's own rows alone, and training does not use it. The file of the model
-holds it, so its numbers are rounded and give no row's exact values.
+The limit depends on the model and on the task's own rows alone, and training does not use it. The limit is saved in the
+model's file, so its numbers are rounded and reveal no row's exact values.
 """
 
 from __future__ import annotations
@@ -36,20 +38,21 @@ __all__ = ["CountLimit", "find_limit", "limit_scores"]
 _HEADROOM = 2.0
 """The ratio of the limit to the largest rate of a task with many rows."""
 _SMALL_SAMPLE_HEADROOM = 32.0
-"""Divided by the squared number of rows, it is added to that ratio, because a few counts may all be low by chance."""
+"""Divided by the squared number of rows, this is added to ``_HEADROOM``, as a few counts may all be low by chance."""
 _ROUNDING = math.log(2) / 4
 """The step to which logarithms are rounded, always towards a higher limit."""
 _EVEN_REACH = 10.0
+"""The number of standard deviations from the mean of an evenly spaced column over which the limit rises."""
 _OTHER_REACH = 4.0
-"""The standard deviations from a column's mean over which the limit rises: if it is evenly spaced, and otherwise."""
+"""The number of standard deviations over which the limit rises along a constant column or a significant slope."""
 _MOST_SKEWNESS = 0.6
 _FEWEST_ROWS = 20
-"""Fewer rows often hide the long tail of a column, so their significant slopes do not count."""
+"""Significant slopes count only with at least this many rows, because fewer often hide the long tail of a column."""
 _SIGNIFICANCE = 0.001
 _MOST_CONCAVITY = 2.0
-"""The standard errors by which the coefficient of a squared column may lie below 0."""
+"""The number of standard errors by which the coefficient of a squared column may lie below 0."""
 _LEAST_VARIANCE = 0.1
-"""It is added to the variance of each count, so that one unexpected event does not decide the dispersion."""
+"""This is added to the variance of each count, so that one unexpected event does not decide the dispersion."""
 
 
 class CountLimit(NamedTuple):
@@ -71,14 +74,14 @@ class CountLimit(NamedTuple):
         return np.concatenate([[self.base, self.start, self.rise], self.slopes])
 
     def evaluate(self, x: Mat) -> Vec:
-        """Return the largest log rate (m,) of rows, which may have the constant 1 as a further column."""
+        """Return the largest allowed log rate (m,) of each row. ``x`` may have a further column of ones."""
         trend = x @ np.pad(self.slopes, (0, x.shape[1] - len(self.slopes)))
         log_rates: Vec = self.base + np.clip(trend - self.start, 0.0, self.rise)
         return log_rates
 
 
 def limit_scores(train: Part, x: Mat, model: Vec, has_intercept: bool) -> Vec:
-    """Return the limited log rates (m,) that the model of a task with the rows ``train`` predicts for the rows x."""
+    """Return the log rates (m,) that ``model`` predicts for ``x``, capped by the limit for the rows ``train``."""
     scores: Vec = x @ model
     # The limit must not make a model that has diverged look finite.
     if not np.isfinite(scores).all() or (scores <= _compute_base(train)).all():
@@ -91,26 +94,29 @@ def find_limit(train: Part, model: Vec, has_intercept: bool) -> CountLimit:
     """Return the limit of a model (d,) for the task with these training rows."""
     train = in_double_precision(train)
     slopes = np.zeros(len(model) - has_intercept)
-    flat = CountLimit(_compute_base(train), 0.0, 0.0, slopes.copy())
+    constant_limit = CountLimit(_compute_base(train), 0.0, 0.0, slopes.copy())
     columns = np.arange(len(slopes))
     x: Any = train.x[:, : len(slopes)]
     if is_sparse(x):  # Columns that are mostly empty are no trends, and might not fit into memory.
         columns = np.flatnonzero(2 * (x != 0).sum(axis=0) >= len(train.y))
         x = x[:, columns].toarray()
-    varies = np.ptp(x, axis=0) > 0
+    is_varying = np.ptp(x, axis=0) > 0
     reaches = np.full(len(columns), _OTHER_REACH)
-    reaches[varies] = _choose_reaches(train, x[:, varies], model[columns[varies]], train.x @ model)
+    reaches[is_varying] = _choose_reaches(train, x[:, is_varying], model[columns[is_varying]], train.x @ model)
     slopes[columns] = np.where(reaches > 0, model[columns], 0.0)
     trend = x @ slopes[columns]
     # On the scale of the run, a column has a standard deviation of 1 in a typical task.
     reaches *= np.maximum(x.std(axis=0), 1.0)
     start = -_round_up(-trend.max())
     rise = _round_up(trend.mean() + np.linalg.norm(slopes[columns] * reaches) - start)
-    return CountLimit(flat.base, start, rise, slopes) if 0 < rise < math.inf else flat
+    return CountLimit(constant_limit.base, start, rise, slopes) if 0 < rise < math.inf else constant_limit
 
 
 def _compute_base(train: Part) -> float:
-    """Return the limit without trends. It is found at the mean exposure, so that its unit has no effect."""
+    """Return the limit on the log rate without trends.
+
+    It is computed at the mean exposure, so that the unit of the exposure has no effect.
+    """
     exposures = np.ones(1) if train.offsets is None else np.exp(train.offsets, dtype=np.float64)
     largest_count = np.max(train.y / exposures) * exposures.mean()
     headroom = _HEADROOM + _SMALL_SAMPLE_HEADROOM / len(train.y) ** 2
@@ -122,12 +128,15 @@ def _round_up(logarithm: float) -> float:
 
 
 def _choose_reaches(train: Part, x: Mat, slopes: Vec, log_rates: Vec) -> Vec:
-    """Return over how many standard deviations the limit follows the ``slopes`` (k,) of varying columns x (m, k)."""
+    """Return the number of standard deviations (k,) over which the limit follows each of the ``slopes`` (k,).
+
+    ``x`` (m, k) holds the corresponding columns, none of which is constant.
+    """
     deviations = x.std(axis=0)
-    standardised = (x - x.mean(axis=0)) / deviations
-    skewness = np.sign(slopes) * np.mean(standardised**3, axis=0)
+    z_scores = (x - x.mean(axis=0)) / deviations
+    skewness = np.sign(slopes) * np.mean(z_scores**3, axis=0)
     is_even = np.array([_is_evenly_spaced(column) for column in x.T], np.bool_)
-    is_significant = _test_slopes(train, standardised, slopes * deviations, log_rates)
+    is_significant = _test_slopes(train, z_scores, slopes * deviations, log_rates)
     return np.select([skewness >= _MOST_SKEWNESS, is_even, is_significant], [0.0, _EVEN_REACH, _OTHER_REACH])
 
 
@@ -138,24 +147,24 @@ def _is_evenly_spaced(column: Vec) -> bool:
 
 
 def _test_slopes(train: Part, x: Mat, slopes: Vec, log_rates: Vec) -> Mask:
-    """Return which slopes pass a quasi-Poisson Wald test, while a robust score test finds no concavity."""
+    """Return a mask of the slopes that pass a quasi-Poisson Wald test and show no concavity in a robust score test."""
     from scipy.special import stdtrit
 
     rows, columns = x.shape
     dof = rows - columns - 1
     means = np.exp(log_rates if train.offsets is None else log_rates + train.offsets)
     curvatures = apply_weights(train, means)
-    total = curvatures.sum()
-    if rows < _FEWEST_ROWS or dof < 1 or not 0 < total < math.inf:
+    total_curvature = curvatures.sum()
+    if rows < _FEWEST_ROWS or dof < 1 or not 0 < total_curvature < math.inf:
         return np.zeros(columns, np.bool_)
-    shares = curvatures / total
-    centred = x - shares @ x
-    precision = np.linalg.inv(centred.T @ (shares[:, None] * centred) + 1e-9 * np.eye(columns))
+    shares = curvatures / total_curvature
+    centred_x = x - shares @ x
+    precision = np.linalg.inv(centred_x.T @ (shares[:, None] * centred_x) + 1e-9 * np.eye(columns))
     dispersion = apply_weights(train, (train.y - means) ** 2 / (means + _LEAST_VARIANCE)).sum() / dof
-    standard_errors = np.sqrt(max(dispersion, 1.0) * np.diag(precision) / total)
+    standard_errors = np.sqrt(max(dispersion, 1.0) * np.diag(precision) / total_curvature)
     is_significant: Mask = np.abs(slopes) > stdtrit(dof, 1 - _SIGNIFICANCE) * standard_errors
-    squares = centred**2 - shares @ centred**2
-    squares -= centred @ precision @ (centred.T @ (shares[:, None] * squares))
+    squares = centred_x**2 - shares @ centred_x**2
+    squares -= centred_x @ precision @ (centred_x.T @ (shares[:, None] * squares))
     terms = apply_weights(train, train.y - means)[:, None] * squares
     is_concave: Mask = terms.sum(axis=0) < -_MOST_CONCAVITY * np.linalg.norm(terms, axis=0)
     return is_significant & ~is_concave

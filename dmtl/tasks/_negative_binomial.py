@@ -19,10 +19,10 @@ from dmtl.tasks.rows import Part, Parts, apply_weights
 __all__ = ["NegativeBinomial", "NegativeBinomialTask"]
 
 _LEAST_DISPERSION = 1e-9
-"""Stands for 0, by which the loss would divide."""
+"""This replaces a dispersion of 0, because the loss divides by the dispersion."""
 _SCORING_STEPS = 6
 _ROWS_PER_PARAMETER = 2
-"""With fewer rows, a rank's own fit leaves too little to show a dispersion."""
+"""With fewer rows per parameter, the residuals of a rank's own fit are too few to estimate a dispersion."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,42 +54,54 @@ class NegativeBinomial(Poisson):
 
     def __post_init__(self) -> None:
         Poisson.__post_init__(self)
-        given = self.dispersion
-        if given != AUTO and (isinstance(given, str) or not _LEAST_DISPERSION <= given <= LARGEST_DISPERSION):
+        dispersion = self.dispersion
+        if dispersion != AUTO and (
+            isinstance(dispersion, str) or not _LEAST_DISPERSION <= dispersion <= LARGEST_DISPERSION
+        ):
             raise ConfigError(
-                f"'negative-binomial' has dispersion={given}. Give a number above 0 and up to {LARGEST_DISPERSION:g}, "
-                f"or {AUTO}."
+                f"'negative-binomial' has dispersion={dispersion}. Give a number above 0 and up to "
+                f"{LARGEST_DISPERSION:g}, or {AUTO}."
             )
 
     def _bind(self, parts: Parts, smoothness: float) -> PoissonTask:
         if not isinstance(self.dispersion, str):
             return NegativeBinomialTask(self, parts, smoothness, OVERFLOW, self.dispersion)
         task = NegativeBinomialTask(self, parts, smoothness, OVERFLOW, 1.0)
-        level = task._level_model()
-        task = task._with_dispersion_at(level, 1)
+        intercept_model = task._level_model()
+        task = task._with_dispersion_at(intercept_model, 1)
         if task.training_rows < _ROWS_PER_PARAMETER * task.dim:
             return task
-        solution = task._solve(level).solution
+        solution = task._solve(intercept_model).solution
         assert solution is not None
         return task._with_dispersion_at(solution, task.dim)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class NegativeBinomialTask(PoissonTask):
-    """Negative binomial regression bound to data; see ``NegativeBinomial``. Poisson's smoothness bounds its own."""
+    """Negative binomial regression bound to data; see ``NegativeBinomial``.
+
+    The smoothness constant of Poisson regression is an upper bound for this loss too.
+    """
 
     dispersion: float
-    """alpha"""
+    """The dispersion alpha, with which a count of mean mu has the variance mu + alpha mu^2."""
     stackable: ClassVar[bool] = False
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
         train = self.parts.train
         slopes, curvatures, _ = differentiate_counts(train.y, self._predicted(train, w), self.dispersion)
-        least = LEAST_CURVATURE / (1 / compute_mean_count(train) + self.dispersion)
-        return train.x.T @ apply_weights(train, slopes), apply_weights(train, curvatures + least), np.ones((1, 1))
+        min_curvature = LEAST_CURVATURE / (1 / compute_mean_count(train) + self.dispersion)
+        return (
+            train.x.T @ apply_weights(train, slopes),
+            apply_weights(train, curvatures + min_curvature),
+            np.ones((1, 1)),
+        )
 
     def _with_dispersion_at(self, model: Vec, parameters: int) -> NegativeBinomialTask:
-        """Return the task with the dispersion of the residuals of a model that has fitted so many parameters."""
+        """Return a copy of the task whose dispersion is estimated from the residuals of ``model``.
+
+        ``parameters`` is the number of parameters that were fitted to obtain the model.
+        """
         train = self.parts.train
         y = train.y.astype(np.float64)
         means = self._predicted(train, model).astype(np.float64)
@@ -98,7 +110,7 @@ class NegativeBinomialTask(PoissonTask):
         dispersion = self.dispersion
         for _ in range(_SCORING_STEPS):
             score, information = score_dispersion(y, means, weights, leverages, dispersion)
-            # One unit of information keeps a rank with hardly any event near its start.
+            # One unit of information keeps the estimate near its initial value if there are hardly any events.
             dispersion = min(max(dispersion + score / (information + 1), _LEAST_DISPERSION), LARGEST_DISPERSION)
         return replace(self, dispersion=dispersion)
 
@@ -118,12 +130,14 @@ class NegativeBinomialTask(PoissonTask):
 
     def _half_deviances(self, y: Vec, scores: Vec, log_ceiling: float) -> Vec:
         excess, slopes, curvatures = self._continue(y, scores, log_ceiling)
-        capped = np.minimum(scores, log_ceiling, dtype=np.float64)
-        below = compute_half_deviances(y.astype(np.float64), capped, self.dispersion).astype(scores.dtype)
-        deviances: Vec = below + excess * (slopes + excess * curvatures / 2)
+        capped_scores = np.minimum(scores, log_ceiling, dtype=np.float64)
+        capped_deviances = compute_half_deviances(y.astype(np.float64), capped_scores, self.dispersion).astype(
+            scores.dtype
+        )
+        deviances: Vec = capped_deviances + excess * (slopes + excess * curvatures / 2)
         return deviances
 
     def _continue(self, y: Vec, scores: Vec, log_ceiling: float) -> tuple[Vec, Vec, Vec]:
-        """Return how far the scores exceed the ceiling, and two derivatives of the loss where they stop short of it."""
-        capped = np.minimum(scores, log_ceiling)
-        return scores - capped, *differentiate_counts(y, np.exp(capped), self.dispersion)[:2]
+        """Return each score's excess over the ceiling, and the loss's first two derivatives at the capped score."""
+        capped_scores = np.minimum(scores, log_ceiling)
+        return scores - capped_scores, *differentiate_counts(y, np.exp(capped_scores), self.dispersion)[:2]

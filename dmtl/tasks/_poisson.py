@@ -39,13 +39,13 @@ from dmtl.tasks.rows import (
 __all__ = ["Poisson", "PoissonTask"]
 
 _HEADROOM = 4.0
-"""ratio of the ceiling to a task's largest count"""
+"""The ratio of the ceiling, above which the exponential is continued by a parabola, to a task's largest count."""
 OVERFLOW = 30.0
-"""logarithm of a ceiling that no count reaches; it keeps the loss of any model finite, in single precision too"""
+"""The logarithm of a ceiling that no count reaches. It keeps the loss of any model finite, also in float32."""
 _PRIOR_EVENTS = 0.5
-"""events that are added to a task's sum, so that a task without any has a finite level"""
+"""The events that are added to a task's total count, so that a task without events has a finite intercept."""
 LEAST_CURVATURE = 1e-3
-"""share of a task's mean count that an expansion adds to the curvature of each row"""
+"""The share of a task's mean count that a quadratic expansion adds to the curvature of each row."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +64,8 @@ class Poisson(RidgeSettings):
 
     Predictions are expected counts. For test rows and new rows, the rate is limited to about twice the largest one in
     the rank's training rows. That limit is higher with few rows, and rises along trends such as time.
-    Metrics, as weighted means: deviance, loss (half of it, as in f), rmse, and limited (the share of such test rows).
+    Metrics, as weighted means: deviance, loss (half of it, as in f), rmse, and limited (the share of test rows at the
+    limit).
 
     Reference: J. Nelder and R. Wedderburn, Generalized linear models, J. Royal Statistical Society A, 1972.
     """
@@ -97,17 +98,17 @@ class Poisson(RidgeSettings):
         check_counts = partial(_check_counts, self._name)
         parts = prepare(self._name, data, self.bias, check_counts, takes_weights=True, takes_exposure=True)
         settings = replace(self, l2=0.0) if isinstance(self.l2, str) else self
-        top = top_eigenvalue(scale_rows(parts.train))
+        max_eigenvalue = top_eigenvalue(scale_rows(parts.train))
         # While the task is fitted, its smoothness only says how large the rounding errors of a gradient are.
-        task = settings._bind(parts, top * compute_mean_count(parts.train))
+        task = settings._bind(parts, max_eigenvalue * compute_mean_count(parts.train))
         task = task.by_evidence() if isinstance(self.l2, str) else task._solve(task._level_model())
         assert task.solution is not None
-        expected = task._predicted(parts.train, task.solution)
-        ceiling = _HEADROOM * max(float(parts.train.y.max()) + 1, float(expected.max()))
-        return replace(task, smoothness=top * ceiling + task.settings.l2, log_ceiling=math.log(ceiling))
+        expected_counts = task._predicted(parts.train, task.solution)
+        ceiling = _HEADROOM * max(float(parts.train.y.max()) + 1, float(expected_counts.max()))
+        return replace(task, smoothness=max_eigenvalue * ceiling + task.settings.l2, log_ceiling=math.log(ceiling))
 
     def _bind(self, parts: Parts, smoothness: float) -> PoissonTask:
-        """Return the task of these rows without a ceiling."""
+        """Return the task for these rows, with a ceiling that no count reaches."""
         return PoissonTask(self, parts, smoothness, OVERFLOW)
 
 
@@ -116,7 +117,7 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
     """Poisson regression bound to data; see ``Poisson``. Its smoothness is ceiling sigma_max^2 / m + l2."""
 
     log_ceiling: float
-    """the score above which the exponential is continued by a parabola"""
+    """The score above which the exponential is continued by a parabola."""
     _score_variance: ClassVar[float] = 1.0
 
     @property
@@ -139,7 +140,7 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         return gram(self.parts.train.x, self._bends(w)[0] / self.training_rows) + self._l2 * np.eye(self.dim)
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
-        """Return B'HB (r, r), by the scores of the columns of B."""
+        """Return the projected Hessian B'HB (r, r) for the ``basis`` B (d, r), without forming H."""
         return gram(self.parts.train.x @ basis, self._bends(w)[0] / self.training_rows) + self._ridge_on(basis)
 
     def prox(self, v: Vec, rho: float) -> Vec:
@@ -153,28 +154,31 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
 
     def _expand_by_rows(self, w: Vec) -> tuple[Vec, Vec, Mat]:
         train = self.parts.train
-        expected = self._predicted(train, w)
-        curvatures = apply_weights(train, expected + LEAST_CURVATURE * compute_mean_count(train))
-        slope = train.x.T @ apply_weights(train, expected - train.y)
-        return slope, curvatures, np.ones((1, 1))
+        expected_counts = self._predicted(train, w)
+        curvatures = apply_weights(train, expected_counts + LEAST_CURVATURE * compute_mean_count(train))
+        gradient = train.x.T @ apply_weights(train, expected_counts - train.y)
+        return gradient, curvatures, np.ones((1, 1))
 
     def alone(self) -> tuple[Vec, float]:
-        """Return the model of l2=auto, and the variance of its prior."""
+        """Return the local model that ``l2=auto`` gives, and the prior variance of its weights."""
         task = self.by_evidence() if self.ridges is None or self.solution is None else self
         return np.asarray(task.solution, np.float64), 1 / (task.settings.l2 * self.training_rows)
 
     def by_evidence(self) -> Self:
-        """Return this task with the ridge of ``l2=auto`` in place of its own, and with its minimiser."""
+        """Return a copy of this task that has the ridge of ``l2=auto``, and the minimiser for that ridge."""
         train = self.parts.train
-        level = self._level_model()
-        # The prior of the intercept is centred at the task's own level, so that the unit of the exposure has no effect.
-        centred = cast(Part, WeightedPart(train.x, train.y, train.weights, compute_scores(train, level)))
-        chosen = ClassTask.by_evidence(replace(self, parts=self.parts._replace(train=centred), log_ceiling=OVERFLOW))
-        assert chosen.solution is not None
-        model = chosen.solution + level
-        l2 = chosen.settings.l2
+        intercept_model = self._level_model()
+        # The prior of the intercept is centred at the task's mean log rate, so that the unit of the exposure has no
+        # effect.
+        centred_rows = cast(Part, WeightedPart(train.x, train.y, train.weights, compute_scores(train, intercept_model)))
+        fitted_task = ClassTask.by_evidence(
+            replace(self, parts=self.parts._replace(train=centred_rows), log_ceiling=OVERFLOW)
+        )
+        assert fitted_task.solution is not None
+        model = fitted_task.solution + intercept_model
+        l2 = fitted_task.settings.l2
         task = replace(self.with_ridge(l2, 0.0), smoothness=self.smoothness + l2)
-        # Without an event a free intercept has no minimiser.
+        # If all counts are 0, an unpenalised intercept has no minimiser.
         return task._solve(model) if train.y.any() else replace(task, solution=model.astype(train.x.dtype))
 
     def held_out_losses(self, models: Mat) -> Mat:
@@ -182,32 +186,37 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         return self._without_ceiling()._losses(self.parts.held_out, models)
 
     def clipped_grad(self, w: Vec, clip: float, order: int) -> Vec:
-        """Return the clipped gradient without the ceiling, through which one row could change those of all others."""
+        """Return the clipped gradient of the loss without the ceiling.
+
+        Through the ceiling, one row could change the gradients of all other rows.
+        """
         return ClassTask.clipped_grad(self._without_ceiling(), w, clip, order)
 
     def surprise(self, w: Vec) -> tuple[float, float]:
-        """Return half the deviance and the squared error, means over the training rows."""
+        """Return half the mean deviance and the mean squared error on the training rows."""
         metrics = self._metrics(self.parts.train, w)
         return metrics["loss"], metrics["rmse"] ** 2
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
-        """Return the metrics of the mean of the counts that ``models`` (m, d) expect, with ``shares`` (m,)."""
+        """Return the metrics of the expected counts of ``models`` (m, d), averaged with the weights ``shares`` (m,)."""
 
-        def measure(part: Part) -> dict[str, float]:
-            expected = weighted_sum(shares, [self._predicted(part, w) for w in models])
-            metrics = self._count_metrics(part, np.log(np.maximum(expected, np.finfo(expected.dtype).tiny)))
+        def measure_part(part: Part) -> dict[str, float]:
+            expected_counts = weighted_sum(shares, [self._predicted(part, w) for w in models])
+            metrics = self._count_metrics(
+                part, np.log(np.maximum(expected_counts, np.finfo(expected_counts.dtype).tiny))
+            )
             if self._limits(part):
-                cuts = sum(compute_scores(part, w) - self._predict_scores(part, w) for w in models)
-                metrics["limited"] = average_rows(part, np.greater(cuts, 0))
+                score_reductions = sum(compute_scores(part, w) - self._predict_scores(part, w) for w in models)
+                metrics["limited"] = average_rows(part, np.greater(score_reductions, 0))
             return metrics
 
-        return report(self.parts, measure(self.parts.train)["loss"] * self._mean_weight(), measure)
+        return report(self.parts, measure_part(self.parts.train)["loss"] * self._mean_weight(), measure_part)
 
     def _without_ceiling(self) -> Self:
         return replace(self, log_ceiling=OVERFLOW)
 
     def _level_model(self) -> Vec:
-        """Return the model (d,) that has the rate of all training rows as its intercept, and no slopes."""
+        """Return the model (d,) whose intercept is the log rate of all training rows, and whose slopes are 0."""
         train = in_double_precision(self.parts.train)
         model = np.zeros(self.dim)
         if self.intercepts:
@@ -216,10 +225,12 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         return model
 
     def _solve(self, start: Vec) -> Self:
-        """Return the task with the minimiser that it has without the ceiling."""
+        """Return a copy of the task whose ``solution`` minimises the loss without the ceiling."""
         train = self.parts.train
-        exact = replace(self._without_ceiling(), parts=self.parts._replace(train=in_double_precision(train)))
-        return replace(self, solution=proximal_point(exact, exact._solver(0.0), start, 0.0).astype(train.x.dtype))
+        double_task = replace(self._without_ceiling(), parts=self.parts._replace(train=in_double_precision(train)))
+        return replace(
+            self, solution=proximal_point(double_task, double_task._solver(0.0), start, 0.0).astype(train.x.dtype)
+        )
 
     def _solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
         x = self.parts.train.x
@@ -230,7 +241,7 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         def solve(model: Vec, gradient: Vec) -> Vec:
             curvatures = self._bends(model)[0] / self.training_rows
             if is_direct:
-                with suppress(np.linalg.LinAlgError):  # a ridge may be lost in the rounding errors of large counts
+                with suppress(np.linalg.LinAlgError):  # Rounding errors of large counts may swallow the ridge.
                     hessian = gram(x, curvatures) + ridge * np.eye(self.dim)
                     return np.linalg.solve(hessian, gradient).astype(gradient.dtype, copy=False)
             return conjugate_gradients(lambda s: x.T @ (curvatures * (x @ s)) + ridge * s, gradient, tolerance=1e-3)
@@ -246,7 +257,10 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         return self._training_observations("poisson", keeps_sparse, self.parts.train.y)
 
     def _limits(self, part: Part) -> bool:
-        """Held-out rows judge models, and a limit would hide from them how wild a model is."""
+        """Return whether the predictions for these rows are limited, which is possible only for the test rows.
+
+        Held-out rows are used to compare models, and a limit would hide a model's extreme predictions from them.
+        """
         return self.is_limited and part is self.parts.test
 
     def _predict_scores(self, part: Part, w: Vec) -> Vec:
@@ -257,13 +271,13 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         return scores if part.offsets is None else scores + part.offsets
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
-        expected: Vec = np.exp(np.minimum(self._predict_scores(part, w), OVERFLOW))
-        return expected
+        expected_counts: Vec = np.exp(np.minimum(self._predict_scores(part, w), OVERFLOW))
+        return expected_counts
 
     def _slopes(self, part: Part, w: Vec) -> Mat:
         scores = compute_scores(part, w)
-        capped = np.minimum(scores, self.log_ceiling)
-        return apply_weights(part, np.exp(capped) * (1 + (scores - capped)) - part.y)
+        capped_scores = np.minimum(scores, self.log_ceiling)
+        return apply_weights(part, np.exp(capped_scores) * (1 + (scores - capped_scores)) - part.y)
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
         return apply_weights(part, self._half_deviances(part.y, compute_scores(part, w), self.log_ceiling))
@@ -276,7 +290,7 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         return metrics
 
     def _count_metrics(self, part: Part, scores: Vec) -> dict[str, float]:
-        """Return Poisson's mean deviance, the mean loss, and the root mean squared error of exp(``scores``)."""
+        """Return the mean Poisson deviance, the mean loss and the RMSE of the predictions exp(``scores``)."""
         errors = np.exp(np.minimum(scores, OVERFLOW)) - part.y
         deviance = 2 * average_rows(part, PoissonTask._half_deviances(self, part.y, scores, OVERFLOW))
         loss = average_rows(part, self._half_deviances(part.y, scores, OVERFLOW))
@@ -284,18 +298,18 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
 
     def _half_deviances(self, y: Vec, scores: Vec, log_ceiling: float) -> Vec:
         """Return mu - y + y log(y / mu), (m,), with mu = exp(scores) continued by a parabola above the ceiling."""
-        capped = np.minimum(scores, log_ceiling)
-        excess = scores - capped
-        # Relative to log y, so that the terms of a large count do not cancel.
-        positive = np.where(y > 0, y, 1)
-        log_ratio = capped - np.log(positive)
-        below = np.where(y > 0, y * (np.expm1(log_ratio) - log_ratio), np.exp(capped))
-        deviances: Vec = below + excess * (np.exp(capped) * (1 + excess / 2) - y)
+        capped_scores = np.minimum(scores, log_ceiling)
+        excess = scores - capped_scores
+        # The scores are taken relative to log y, so that the terms of a large count do not cancel.
+        positive_y = np.where(y > 0, y, 1)
+        log_ratio = capped_scores - np.log(positive_y)
+        capped_deviances = np.where(y > 0, y * (np.expm1(log_ratio) - log_ratio), np.exp(capped_scores))
+        deviances: Vec = capped_deviances + excess * (np.exp(capped_scores) * (1 + excess / 2) - y)
         return deviances
 
 
 def _check_counts(task: str, y: Vec) -> Vec:
-    """Return ``y`` (m,); raise ConfigError for a negative one."""
+    """Return the counts ``y`` (m,), or raise ConfigError if any is negative."""
     if (y < 0).any():
         raise ConfigError(f"task {task!r} is for counts; the data have the target {y.min():g}. Use 'least-squares'.")
     return y

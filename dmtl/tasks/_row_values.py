@@ -1,4 +1,4 @@
-"""Checks of the weights and exposures of rows: a task uses them, or the run is refused."""
+"""Checks of the weights and exposures of rows. A run is refused if its task would ignore them."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from dmtl.data.pool import Pool
 __all__ = ["check_support", "checked_values", "refuse_unused"]
 
 
-def check_support(name: str, task: TaskSettings, pool: Pool, streamed: bool) -> None:
+def check_support(name: str, task: TaskSettings, pool: Pool, is_streamed: bool) -> None:
     """Raise CompatibilityError if a run would ignore the weights or the exposure of the data.
 
-    A task declares that it reads them by the class attributes ``takes_weights`` and ``takes_exposure``.
+    A task declares that it uses them through the class attributes ``takes_weights`` and ``takes_exposure``.
     """
     has_weights = pool.weights is not None
     has_exposure = pool.exposure is not None
@@ -26,19 +26,19 @@ def check_support(name: str, task: TaskSettings, pool: Pool, streamed: bool) -> 
         has_weights and not getattr(task, "takes_weights", False),
         has_exposure and not getattr(task, "takes_exposure", False),
     )
-    if streamed and has_weights:
+    if is_streamed and has_weights:
         raise CompatibilityError(
             "--stream counts every row once in its online loss, and the data have weights. Leave out one of the two."
         )
 
 
-def refuse_unused(name: str, unused_weights: bool, unused_exposure: bool) -> None:
-    """Raise CompatibilityError if the task of this name has no use for weights or an exposure that the data have."""
-    if unused_exposure:
+def refuse_unused(name: str, has_unused_weights: bool, has_unused_exposure: bool) -> None:
+    """Raise CompatibilityError if the data have weights or an exposure that the task ``name`` would ignore."""
+    if has_unused_exposure:
         raise CompatibilityError(
             f"the data have an exposure, which task {name!r} would ignore. Use 'poisson', or leave out the exposure."
         )
-    if unused_weights:
+    if has_unused_weights:
         raise CompatibilityError(
             f"the data have weights of rows, which task {name!r} would ignore. "
             f"Use 'least-squares', 'logistic', 'softmax' or 'poisson', or leave out the weights."
@@ -46,15 +46,18 @@ def refuse_unused(name: str, unused_weights: bool, unused_exposure: bool) -> Non
 
 
 def checked_values(task: str, name: str, values: Vec, rows: int, dtype: np.dtype[Any], allow_zero: bool) -> Vec:
-    """Return weights or exposures in this number type; raise ConfigError unless each row has an allowed one."""
+    """Return the weights or exposures ``values`` as ``dtype``.
+
+    Raise ConfigError unless there is one finite, positive value for each row. With ``allow_zero``, 0 is valid too.
+    """
     with np.errstate(over="ignore"):
         column: Vec = np.asarray(values, dtype)
     if column.shape != (rows,):
         raise ConfigError(f"task '{task}' needs one {name} for each of {rows} rows, and got the shape {column.shape}.")
-    allowed = np.isfinite(column) & (column >= 0 if allow_zero else column > 0)
-    if not allowed.all():
+    is_valid = np.isfinite(column) & (column >= 0 if allow_zero else column > 0)
+    if not is_valid.all():
         raise ConfigError(
-            f"task '{task}' got a row with the {name} {column[~allowed][0]:g}. "
+            f"task '{task}' got a row with the {name} {column[~is_valid][0]:g}. "
             f"Each {name} is a finite number {'of at least' if allow_zero else 'above'} 0: correct or drop that row."
         )
     return column

@@ -18,13 +18,13 @@ from dmtl.core.types import Mat, Vec
 __all__ = ["Criterion", "Tensor", "TorchModel", "criterion", "device_of", "import_torch", "keeping_threads", "threads"]
 
 CHUNK = 256
-"""rows that go through a module at once where no gradient is wanted, so that memory does not grow with the data"""
+"""The number of rows in one forward pass without gradients, so that memory does not grow with the data."""
 Tensor = Any
-"""torch.Tensor"""
+"""A stand-in for ``torch.Tensor``, which cannot be named without importing PyTorch."""
 
 
 def import_torch(task: str = "torch") -> Any:
-    """Return PyTorch; raise ConfigError in the name of the ``task`` if it is not installed."""
+    """Return the module ``torch``, or raise a ConfigError that names the ``task`` if PyTorch is not installed."""
     try:
         import torch
     except ImportError as error:
@@ -39,7 +39,7 @@ def threads(count: int) -> None:
 
 @contextmanager
 def keeping_threads(task: str = "torch") -> Iterator[None]:
-    """Restore the number of threads of PyTorch after a block, because building a ``task`` sets that of its run."""
+    """Restore the number of PyTorch's threads after a block, because building a ``task`` changes that number."""
     count = import_torch(task).get_num_threads()
     try:
         yield
@@ -48,29 +48,34 @@ def keeping_threads(task: str = "torch") -> Iterator[None]:
 
 
 def device_of(name: str, local_rank: int = 0) -> str:
-    """Return 'cpu', 'cuda:0' .. for a rank by its number on its machine; raise ConfigError if that GPU is missing."""
+    """Return the device, such as 'cpu' or 'cuda:0', of the rank with the index ``local_rank`` on its machine.
+
+    Raise ConfigError if the requested GPU does not exist.
+    """
     cuda = import_torch().cuda
-    count = cuda.device_count() if cuda.is_available() else 0
-    if name == "cpu" or (name == "auto" and not count):
+    gpu_count = cuda.device_count() if cuda.is_available() else 0
+    if name == "cpu" or (name == "auto" and not gpu_count):
         return "cpu"
-    wanted = local_rank % max(count, 1) if name in ("auto", "cuda") else int(name.removeprefix("cuda:"))
-    if wanted >= count:
-        raise ConfigError(f"'torch' has device={name}, and the number of GPUs that PyTorch sees is {count}. Use cpu.")
-    return f"cuda:{wanted}"
+    gpu_index = local_rank % max(gpu_count, 1) if name in ("auto", "cuda") else int(name.removeprefix("cuda:"))
+    if gpu_index >= gpu_count:
+        raise ConfigError(
+            f"'torch' has device={name}, and the number of GPUs that PyTorch sees is {gpu_count}. Use cpu."
+        )
+    return f"cuda:{gpu_index}"
 
 
 @dataclass(frozen=True, eq=False)
 class Criterion:
-    """A loss of a module's outputs and the targets."""
+    """A loss function of a module's outputs and the targets."""
 
     name: str
     mean: Callable[[Tensor, Tensor], Tensor]
-    """the mean over all rows"""
+    """The function that returns the mean loss over all rows."""
     rows: Callable[[Tensor, Tensor], Tensor]
-    """(m,) the loss of each row"""
+    """The function that returns the loss (m,) of each row."""
 
     def check(self, module: str, outputs: Tensor, y: Tensor, classes: int) -> None:
-        """Raise ConfigError for outputs of a wrong shape, or a loss that is no number with a gradient."""
+        """Raise ConfigError if the outputs have the wrong shape, or the loss is not a differentiable scalar."""
         shape = tuple(getattr(outputs, "shape", ()))
         if self.name == "cross-entropy" and not (len(shape) == 2 and shape[1] >= classes):
             raise ConfigError(
@@ -80,25 +85,28 @@ class Criterion:
         if self.name == "mse" and shape != tuple(y.shape):
             raise ConfigError(f"{module} makes outputs of shape {shape} of {len(y)} rows; mse needs one number a row.")
         try:
-            value = self.mean(outputs, y)
-        except Exception as error:  # the user's code may raise anything
+            loss = self.mean(outputs, y)
+        except Exception as error:  # The user's code may raise anything.
             raise ConfigError(f"loss {self.name} fails: {type(error).__name__}: {error}.") from error
-        if tuple(getattr(value, "shape", (0,))) != () or not value.requires_grad:
+        if tuple(getattr(loss, "shape", (0,))) != () or not loss.requires_grad:
             raise ConfigError(
-                f"loss {self.name} makes {_show(value)} of {len(y)} rows, and a loss is one number with a gradient. "
+                f"loss {self.name} makes {_show(loss)} of {len(y)} rows, and a loss is one number with a gradient. "
                 f"Return its mean over rows, a torch tensor without axes."
             )
 
 
-def criterion(name: str, own: Callable[[Tensor, Tensor], Tensor] | None) -> Criterion:
-    """Return 'cross-entropy', 'mse', or the user's ``own`` function of outputs and targets, a mean over rows."""
+def criterion(name: str, custom_loss: Callable[[Tensor, Tensor], Tensor] | None) -> Criterion:
+    """Return the criterion 'cross-entropy' or 'mse', or one that wraps the user's function ``custom_loss``.
+
+    The user's function takes outputs and targets, and returns the mean loss over the rows.
+    """
     torch = import_torch()
-    if own is not None:
+    if custom_loss is not None:
 
-        def rows(scores: Tensor, y: Tensor) -> Tensor:
-            return torch.stack([own(scores[i : i + 1], y[i : i + 1]).reshape(()) for i in range(len(y))])
+        def compute_row_losses(scores: Tensor, y: Tensor) -> Tensor:
+            return torch.stack([custom_loss(scores[i : i + 1], y[i : i + 1]).reshape(()) for i in range(len(y))])
 
-        return Criterion(name, own, rows)
+        return Criterion(name, custom_loss, compute_row_losses)
     functional = torch.nn.functional
     function = functional.cross_entropy if name == "cross-entropy" else functional.mse_loss
     return Criterion(name, function, lambda scores, y: function(scores, y, reduction="none"))
@@ -110,102 +118,110 @@ class TorchModel:
     def __init__(
         self, place: str, made: Callable[..., Any], sizes: Mapping[str, int], device: str, half: bool = False
     ) -> None:
-        """``made`` is a class or function that returns a module; it gets those ``sizes`` that are among its parameters.
+        """Build the module, and move its trainable parameters into one flat tensor.
 
-        ``place`` is its name in error messages. 'features' is among the sizes. ``half``: gradients come from a forward
-        pass in bfloat16, where PyTorch thinks that safe.
+        ``made`` is a class or function that returns a module. It receives the entries of ``sizes`` that its signature
+        names, and ``sizes`` must include 'features'. ``place`` names the module in error messages. With ``half``,
+        gradients come from a forward pass in bfloat16 wherever PyTorch considers that safe.
         """
         torch = import_torch()
         self.place, self.made, self.sizes, self.device, self.half = place, made, sizes, device, half
         self.module = self._new(0).to(device)
         self.norms = _norms(self.module)
         self.reference: Tensor = torch.empty(0)
-        """the rank's training rows, of which norms take mean and variance"""
+        """The rank's training rows, from which the batch norms take their means and variances."""
         self.statistics: Vec | None = None
-        """means and variances of the norms; None: those of ``reference`` at the present parameters"""
+        """Fixed means and variances of the batch norms, or None to compute them from ``reference``."""
         self._measured: Vec | None = None
-        """the parameters at which they were taken last"""
+        """The parameters for which the statistics of the batch norms were last set."""
         self.trainable = _trainable(self.module)
         _refuse(place, self.module, self.trainable)
-        self.dim = sum(int(each.numel()) for each in self.trainable.values())
+        self.dim = sum(int(parameter.numel()) for parameter in self.trainable.values())
         self.flat = torch.empty(self.dim, dtype=torch.float32, device=device)
-        for each, where in zip(self.trainable.values(), self._views(self.flat), strict=True):
-            each.data = where.copy_(each.data)
+        for parameter, flat_view in zip(self.trainable.values(), self._views(self.flat), strict=True):
+            parameter.data = flat_view.copy_(parameter.data)
 
     def _new(self, seed: int) -> Any:
-        """Return a module with its own initial parameters, drawn from ``seed``."""
+        """Return a new module, whose own initialisation draws its parameters from ``seed``."""
         torch = import_torch()
         try:
-            known = set(inspect.signature(self.made).parameters)
-        except ValueError:  # made in C
-            known = set()
+            parameter_names = set(inspect.signature(self.made).parameters)
+        except ValueError:  # A callable that is implemented in C has no signature.
+            parameter_names = set()
         with self._draw_from(seed):
             try:
-                module = self.made(**{name: size for name, size in self.sizes.items() if name in known})
-            except Exception as error:  # the user's code may raise anything
+                module = self.made(**{name: size for name, size in self.sizes.items() if name in parameter_names})
+            except Exception as error:  # The user's code may raise anything.
                 raise ConfigError(f"{self.place} makes no module: {type(error).__name__}: {error}.") from error
             if not isinstance(module, torch.nn.Module):
                 raise ConfigError(f"{self.place} makes a {type(module).__name__}, not a torch.nn.Module.")
-            if any(
-                map(torch.nn.parameter.is_lazy, module.parameters())
-            ):  # lazy modules take their sizes from a first row
+            # Lazy modules take their sizes from a first row.
+            if any(map(torch.nn.parameter.is_lazy, module.parameters())):
                 with torch.no_grad():
                     module.eval()(torch.zeros(1, self.sizes["features"]))
         return module.float()
 
     def _views(self, flat: Tensor) -> Iterator[Tensor]:
-        """Yield the parts of a flat tensor, each in the shape of its parameter."""
-        at = 0
-        for each in self.trainable.values():
-            yield flat[at : at + each.numel()].view(each.shape)
-            at += each.numel()
+        """Yield a view of the tensor ``flat`` for each trainable parameter, in the shape of that parameter."""
+        offset = 0
+        for parameter in self.trainable.values():
+            yield flat[offset : offset + parameter.numel()].view(parameter.shape)
+            offset += parameter.numel()
 
     @cached_property
     def layers(self) -> dict[str, Layer]:
-        """Parts of the vector by the name of the child module; if there is one child only, by those of its children."""
+        """The slices of the flat vector, by the name of the child module.
+
+        If there is only one child, the names of its children are used instead.
+        """
         names = [name.split(".") for name in self.trainable]
         depth = 1
         while len({tuple(name[:depth]) for name in names}) == 1 and all(len(name) > depth + 1 for name in names):
             depth += 1
-        by_name: dict[str, Layer] = {}
-        at = 0
-        for name, each in zip(names, self.trainable.values(), strict=True):
+        layers: dict[str, Layer] = {}
+        offset = 0
+        for name, parameter in zip(names, self.trainable.values(), strict=True):
             key = ".".join(name[:depth])
-            before = by_name.get(key)
-            first, at = before.where.start if before else at, at + each.numel()
-            by_name[key] = Layer(slice(first, at), (at - first,) if before else tuple(each.shape))
-        return by_name
+            layer_so_far = layers.get(key)
+            start, offset = layer_so_far.where.start if layer_so_far else offset, offset + parameter.numel()
+            layers[key] = Layer(slice(start, offset), (offset - start,) if layer_so_far else tuple(parameter.shape))
+        return layers
 
     def start(self, seed: int) -> Vec:
-        """Return the module's own initial parameters, (d,)."""
-        model: Vec = np.concatenate([each.detach().numpy().ravel() for each in _trainable(self._new(seed)).values()])
+        """Return the flat parameters (d,) that the module's own initialisation draws from ``seed``."""
+        model: Vec = np.concatenate(
+            [parameter.detach().numpy().ravel() for parameter in _trainable(self._new(seed)).values()]
+        )
         return model
 
-    def rows(self, x: Mat, y: Vec, whole: bool) -> tuple[Tensor, Tensor]:
-        """Return rows and targets on the device, in single precision; ``whole``: targets as whole numbers."""
+    def rows(self, x: Mat, y: Vec, has_labels: bool) -> tuple[Tensor, Tensor]:
+        """Return rows and targets as float32 tensors on the device. With ``has_labels``, targets are integers."""
         torch = import_torch()
-        kind = torch.long if whole else torch.float32
-        return torch.tensor(x, dtype=torch.float32).to(self.device), torch.tensor(y, dtype=kind).to(self.device)
+        target_dtype = torch.long if has_labels else torch.float32
+        return torch.tensor(x, dtype=torch.float32).to(self.device), torch.tensor(y, dtype=target_dtype).to(self.device)
 
     def check(self, loss: Criterion, x: Tensor, y: Tensor, classes: int) -> None:
-        """Try the module on some rows; raise ConfigError where it or its loss would fail in a run."""
-        before = {name: each.clone() for name, each in self.module.named_buffers()}
+        """Run the module on some rows, and raise ConfigError if the module or its loss would fail in a run."""
+        initial_buffers = {name: tensor.clone() for name, tensor in self.module.named_buffers()}
         self.module.train()
         try:
             with self._draw_from(0), self._exact():
                 outputs = self._forward(x)
-        except Exception as error:  # the user's code may raise anything
+        except Exception as error:  # The user's code may raise anything.
             raise ConfigError(
                 f"{self.place} fails on rows of shape {tuple(x.shape)}: {type(error).__name__}: "
                 f"{' '.join(str(error).split())}."
             ) from error
-        kept = {id(buffer) for norm in self.norms for buffer in norm.buffers()}
-        changed = [
-            name for name, each in self.module.named_buffers() if id(each) not in kept and not each.equal(before[name])
+        norm_buffer_ids = {id(buffer) for norm in self.norms for buffer in norm.buffers()}
+        changed_names = [
+            name
+            for name, tensor in self.module.named_buffers()
+            if id(tensor) not in norm_buffer_ids and not tensor.equal(initial_buffers[name])
         ]
-        if changed:
+        if changed_names:
             raise ConfigError(
-                f"{self.place} changes {changed[0]!r} in training. It is no parameter, and messages do not contain it."
+                f"{self.place} changes {changed_names[0]!r} in training. It is no parameter, and messages do not "
+                f"contain it."
             )
         loss.check(self.place, outputs, y, classes)
 
@@ -216,61 +232,67 @@ class TorchModel:
         self.module.eval()
         with torch.no_grad(), self._exact():
             self._normalise(w)
-            return torch.cat([self._forward(part) for part in x.split(CHUNK)]) if len(x) else self._forward(x)
+            return torch.cat([self._forward(chunk) for chunk in x.split(CHUNK)]) if len(x) else self._forward(x)
 
     def measured(self, w: Vec) -> Vec:
-        """Return means and variances of the norms at ``w``, one after the other; none without norms."""
+        """Return the means and variances of all batch norms at ``w`` as one vector, which may be empty."""
         self._load(w)
         with import_torch().no_grad(), self._exact():
             self._normalise(w)
-        parts = [each.cpu().numpy() for norm in self.norms for each in (norm.running_mean, norm.running_var)]
-        return np.concatenate(parts) if parts else np.zeros(0)
+        statistics = [buffer.cpu().numpy() for norm in self.norms for buffer in (norm.running_mean, norm.running_var)]
+        return np.concatenate(statistics) if statistics else np.zeros(0)
 
     def _normalise(self, w: Vec) -> None:
-        """Give the norms the statistics with which they evaluate.
+        """Set the means and variances that the batch norms use for an evaluation at ``w``.
 
-        These are no state: they follow from the parameters and the rank's own rows, so no message and no checkpoint
-        needs them. Wu and Johnson, "Rethinking 'batch' in BatchNorm", 2021.
+        These statistics are not part of the state: they follow from the parameters and the rank's own rows, so no
+        message and no checkpoint needs them. Wu and Johnson, "Rethinking 'batch' in BatchNorm", 2021.
         """
         if not self.norms or (self._measured is not None and np.array_equal(w, self._measured)):
             return
         self._measured = np.array(w)
         for norm in self.norms:
             norm.reset_running_stats()
-            norm.momentum = None  # the plain mean over all passes
+            norm.momentum = None  # This makes the running statistics a plain mean over all passes.
         if self.statistics is not None:
-            at = 0
+            offset = 0
             for norm in self.norms:
-                for each in (norm.running_mean, norm.running_var):
-                    each.copy_(import_torch().from_numpy(self.statistics[at : at + len(each)]))
-                    at += len(each)
+                for buffer in (norm.running_mean, norm.running_var):
+                    buffer.copy_(import_torch().from_numpy(self.statistics[offset : offset + len(buffer)]))
+                    offset += len(buffer)
         elif len(self.reference) > 1:
             for norm in self.norms:
                 norm.train()
-            for part in self.reference.tensor_split(-(-len(self.reference) // CHUNK)):
-                self._forward(part)
+            for chunk in self.reference.tensor_split(-(-len(self.reference) // CHUNK)):
+                self._forward(chunk)
             self.module.eval()
 
     def forget(self) -> None:
-        """Take other statistics at the next evaluation."""
+        """Make the next evaluation set the statistics of the batch norms again."""
         self._measured = None
 
-    def _set_training(self, draws: bool) -> None:
-        """Prepare for a gradient: norms always use the batch, and dropout ``draws`` or not."""
-        self.module.train(draws)
+    def _set_training(self, uses_dropout: bool) -> None:
+        """Prepare the module for a gradient.
+
+        Batch norms always use the batch, and dropout is active if ``uses_dropout``.
+        """
+        self.module.train(uses_dropout)
         for norm in self.norms:
             norm.train()
         self._measured = None
 
-    def blended(self, models: Mat, shares: Vec, x: Tensor, classes: bool) -> Tensor:
-        """Return the mean output of ``models`` (m, d), with ``shares``; for classes the log of mean probabilities."""
+    def blended(self, models: Mat, shares: Vec, x: Tensor, has_classes: bool) -> Tensor:
+        """Return the outputs of ``models`` (m, d), averaged with the weights ``shares``.
+
+        For classification, the result is the logarithm of the averaged probabilities.
+        """
         blend: Any = 0.0
         for w, share in zip(models, shares, strict=True):
             outputs = self.outputs(w, x)
-            blend = blend + float(share) * (outputs.softmax(1) if classes and outputs.ndim == 2 else outputs)
+            blend = blend + float(share) * (outputs.softmax(1) if has_classes and outputs.ndim == 2 else outputs)
         return (
             blend.clamp(min=import_torch().finfo(import_torch().float32).tiny).log()
-            if classes and blend.ndim == 2
+            if has_classes and blend.ndim == 2
             else blend
         )
 
@@ -285,27 +307,27 @@ class TorchModel:
     def gradient(
         self, loss: Criterion, w: Vec, x: Tensor, y: Tensor, l2: float, weights: Vec | None, seed: int | None
     ) -> Vec:
-        """Return the gradient (d,) at ``w`` of the rows' losses times their weights, and of the ridge.
+        """Return the gradient (d,) at ``w`` of the weighted mean loss of the rows plus the ridge.
 
-        With ``seed`` dropout draws. Back-propagation adds to views of the returned vector, so that no gradient is put
-        together from parts.
+        Dropout is active only with a ``seed``. Back-propagation accumulates into views of the returned vector, so the
+        gradient needs no concatenation.
         """
         torch = import_torch()
         self._load(w)
         self._set_training(seed is not None)
-        total = self.flat * l2
-        for each, part in zip(self.trainable.values(), self._views(total), strict=True):
-            each.grad = part
+        flat_gradient = self.flat * l2
+        for parameter, gradient_view in zip(self.trainable.values(), self._views(flat_gradient), strict=True):
+            parameter.grad = gradient_view
         with self._draw_from(seed), self._exact(), self._autocast():
             outputs = self._forward(x)
             if weights is None:
-                value = loss.mean(outputs, y)
+                mean_loss = loss.mean(outputs, y)
             else:
-                value = (loss.rows(outputs, y) * torch.tensor(weights, dtype=torch.float32).to(self.device)).mean()
-            value.backward()
-        for each in self.trainable.values():
-            each.grad = None
-        gradient: Vec = total.cpu().numpy()
+                mean_loss = (loss.rows(outputs, y) * torch.tensor(weights, dtype=torch.float32).to(self.device)).mean()
+            mean_loss.backward()
+        for parameter in self.trainable.values():
+            parameter.grad = None
+        gradient: Vec = flat_gradient.cpu().numpy()
         return gradient.astype(w.dtype, copy=False)
 
     def _forward(self, x: Tensor) -> Tensor:
@@ -321,25 +343,25 @@ class TorchModel:
 
     @contextmanager
     def _draw_from(self, seed: int | None) -> Iterator[None]:
-        """Let PyTorch draw from ``seed`` inside, and restore its random state afterwards."""
+        """Seed PyTorch's generator within a block, and restore its state afterwards. None leaves it alone."""
         torch = import_torch()
         if seed is None:
             yield
             return
-        on_processor = self.device == "cpu"
-        with torch.random.fork_rng([] if on_processor else [self.device]):
-            # torch.manual_seed looks for devices of all kinds, each time.
-            (torch.default_generator if on_processor else torch).manual_seed(seed)
+        is_on_cpu = self.device == "cpu"
+        with torch.random.fork_rng([] if is_on_cpu else [self.device]):
+            # torch.manual_seed is avoided on the CPU, because each call searches for devices of all kinds.
+            (torch.default_generator if is_on_cpu else torch).manual_seed(seed)
             yield
 
     def _autocast(self) -> Any:
-        """Compute in bfloat16 inside, if that is wanted."""
+        """Return a context that computes in bfloat16 if that precision was requested."""
         torch = import_torch()
         return torch.autocast(self.device.partition(":")[0], torch.bfloat16, enabled=self.half)
 
     @contextmanager
     def _exact(self) -> Iterator[None]:
-        """Compute in full single precision and deterministically, on a GPU too."""
+        """Compute deterministically and in full single precision within a block, also on a GPU."""
         if self.device == "cpu":
             yield
             return
@@ -349,32 +371,41 @@ class TorchModel:
 
 def _trainable(module: Any) -> dict[str, Any]:
     """Return the parameters that require a gradient, by name; a shared one appears once."""
-    return {name: each for name, each in module.named_parameters() if each.requires_grad}
+    return {name: parameter for name, parameter in module.named_parameters() if parameter.requires_grad}
 
 
 def _norms(module: Any) -> list[Any]:
     """Return the batch norms of a module that keep running statistics."""
-    kind = import_torch().nn.modules.batchnorm._BatchNorm
-    return [each for each in module.modules() if isinstance(each, kind) and each.running_mean is not None]
+    batch_norm_class = import_torch().nn.modules.batchnorm._BatchNorm
+    return [
+        submodule
+        for submodule in module.modules()
+        if isinstance(submodule, batch_norm_class) and submodule.running_mean is not None
+    ]
 
 
-def _refuse(place: str, module: Any, trainable: Mapping[str, Any]) -> None:
-    """Raise ConfigError for a module whose state is more than a vector of real numbers."""
-    if not trainable:
-        raise ConfigError(f"{place} has no parameter that requires a gradient.")
-    odd = next((name for name, each in trainable.items() if each.dtype != import_torch().float32), None)
-    if odd:
-        raise ConfigError(f"{place} has {odd!r} of {trainable[odd].dtype}, and messages hold real numbers only.")
-    known = {id(buffer) for norm in _norms(module) for buffer in norm.buffers()}
-    running = [
+def _refuse(module_name: str, module: Any, parameters: Mapping[str, Any]) -> None:
+    """Raise ConfigError unless the state of a module is a non-empty vector of real parameters."""
+    if not parameters:
+        raise ConfigError(f"{module_name} has no parameter that requires a gradient.")
+    unsupported_name = next(
+        (name for name, parameter in parameters.items() if parameter.dtype != import_torch().float32), None
+    )
+    if unsupported_name:
+        raise ConfigError(
+            f"{module_name} has {unsupported_name!r} of {parameters[unsupported_name].dtype}, and messages hold "
+            f"real numbers only."
+        )
+    norm_buffer_ids = {id(buffer) for norm in _norms(module) for buffer in norm.buffers()}
+    running_buffer_names = [
         name
         for name, buffer in module.named_buffers()
-        if name.split(".")[-1].startswith("running_") and id(buffer) not in known
+        if name.split(".")[-1].startswith("running_") and id(buffer) not in norm_buffer_ids
     ]
-    if running:
+    if running_buffer_names:
         raise ConfigError(
-            f"{place} keeps running statistics, {running[0]!r}, which are no parameters: messages do not contain them. "
-            f"Use GroupNorm or LayerNorm, or track_running_stats=False."
+            f"{module_name} keeps running statistics, {running_buffer_names[0]!r}, which are no parameters: "
+            f"messages do not contain them. Use GroupNorm or LayerNorm, or track_running_stats=False."
         )
 
 

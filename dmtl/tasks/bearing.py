@@ -28,7 +28,7 @@ class Bearing(TaskSettings):
     measured points, and models are judged by the distance alone, whose noise is far smaller. The task has neither a
     proximal map nor a curvature, and methods that rely on the slope of the loss are not for it.
 
-    The data must not be standardised. Each rank judges from its own place x, which its rows contain.
+    The data must not be standardised. Each rank measures from its own position x, which its rows contain.
     Metrics: loss.
 
     Li, Abbas and Koutsoukos, "Byzantine resilient distributed multi-task learning", NeurIPS 2020; the measured points
@@ -60,16 +60,16 @@ class Bearing(TaskSettings):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class BearingTask(RowTask, Smooth):
-    """Localisation of a point, bound to data; see ``Bearing``."""
+    """The localisation task bound to data; see ``Bearing``."""
 
     @property
     def dim(self) -> int:
-        """2."""
+        """The length of the parameter vector, which is 2 for a point in the plane."""
         return 2
 
     @property
     def smoothness(self) -> float:
-        """Lipschitz constant of the gradient: 1."""
+        """The Lipschitz constant of the gradient, which is 1."""
         return 1.0
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
@@ -77,7 +77,7 @@ class BearingTask(RowTask, Smooth):
         return self._mean_loss(draw(self.parts.train, self.settings.batch, rng), w)
 
     def losses(self, models: Mat, rng: np.random.Generator | None = None) -> Vec:
-        """Return (m,) the losses of ``models`` (m, 2) on the same rows."""
+        """Return the losses (m,) of ``models`` (m, 2), all on the same rows."""
         part = draw(self.parts.train, self.settings.batch, rng)
         u, x = part.x[:, :2], part.x[:, 2:]
         errors = (part.y + np.vecdot(x, u))[:, None] - u @ models.T
@@ -87,11 +87,11 @@ class BearingTask(RowTask, Smooth):
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return ``w`` minus the mean of the measured points, (2,)."""
         x, d = draw(self.parts.train, self.settings.batch, rng)
-        away: Vec = w - (x[:, 2:] + d[:, None] * x[:, :2]).mean(axis=0)
-        return away
+        gradient: Vec = w - (x[:, 2:] + d[:, None] * x[:, :2]).mean(axis=0)
+        return gradient
 
     def surprise(self, w: Vec) -> tuple[float, float]:
-        """Return the loss twice, as it is a squared error."""
+        """Return the training loss and the squared error, which are the same number for this task."""
         loss = self.loss(w)
         return loss, loss
 
@@ -108,7 +108,7 @@ class BearingTask(RowTask, Smooth):
 
 
 def _errors(part: Part, w: Vec) -> Vec:
-    """Return (m,) the errors of ``w`` along the bearings."""
+    """Return the error (m,) of the point ``w`` along the bearing of each row."""
     u, x = part.x[:, :2], part.x[:, 2:]
     errors: Vec = part.y + np.vecdot(x - w, u)
     return errors

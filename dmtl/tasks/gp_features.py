@@ -26,10 +26,10 @@ class GPFeatures(Rescalable):
     constant: 1/(2m) sum_i (y_i - signal phi(x_i)'w)^2 + noise^2 / (2m) |w|^2. So its minimiser is the posterior mean
     for the kernel of the features, which approaches the exact kernel as their number grows.
 
-    All ranks draw the same features from ``draw``, not from the seed of a run, as their models would not compare
+    All ranks draw the same features from ``draw``, not from the seed of a run, as their models would not be comparable
     otherwise. If all ranks agree on one w, it is the posterior mean of one process for the rows of all ranks, except
-    that the prior counts once for each rank. There are no variances, since those depend on the rows of other ranks.
-    The targets are numbers, or two classes as -1 and +1. The task is 'least-squares' on these features, with all its
+    that the prior counts once for each rank. There are no variances, since those depend on the rows of other ranks. The
+    targets are numbers, or two classes as -1 and +1. The task is 'least-squares' on these features, with all its
     abilities. Where the run standardises the targets, signal and noise are in their standard deviations.
 
     Rahimi and Recht, "Random features for large-scale kernel machines", NIPS 2007; Rasmussen and Williams, "Gaussian
@@ -64,8 +64,8 @@ class GPFeatures(Rescalable):
         """Return the task of a rank with these ``data``."""
         if data.classes not in (0, 2):
             raise misfit("gp-features", "numbers or two classes", data.classes)
-        rows = RBF(self.count, self.width).drawn(data.x.shape[1], self.draw)
+        feature_map = RBF(self.count, self.width).drawn(data.x.shape[1], self.draw)
         counted_rows = len(data.y) if data.weights is None else np.count_nonzero(data.weights.train)
         ridge = self.noise**2 / max(int(counted_rows), 1)
-        shaped = mapped(data, lambda x: (self.signal * rows(x)).astype(x.dtype, copy=False))
-        return LeastSquares(l2=ridge, batch=self.batch, bias=False).build(shaped)
+        feature_data = mapped(data, lambda x: (self.signal * feature_map(x)).astype(x.dtype, copy=False))
+        return LeastSquares(l2=ridge, batch=self.batch, bias=False).build(feature_data)

@@ -16,7 +16,7 @@ from dmtl.tasks.rows import Part, RidgeSettings, check_settings, misfit, prepare
 __all__ = ["Hinge", "HingeTask"]
 
 _TINY = 1e-300
-"""in place of q = 0, which a row of zeros has"""
+"""This replaces the divisor q = 0, which a row of zeros has."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,20 +57,20 @@ class HingeTask(SingleScore):
     """Linear support vector machine bound to data; see ``Hinge``."""
 
     def conjugate(self, alpha: Vec) -> float:
-        """Return -mean(y alpha) where all y alpha are in [0, 1], else infinity; ``alpha`` (m,)."""
-        share = self.parts.train.y * alpha
-        return -float(np.mean(share)) if ((share >= 0) & (share <= 1)).all() else math.inf
+        """Return -mean(y alpha) for the duals ``alpha`` (m,) if all y alpha are in [0, 1], and otherwise infinity."""
+        signed_duals = self.parts.train.y * alpha
+        return -float(np.mean(signed_duals)) if ((signed_duals >= 0) & (signed_duals <= 1)).all() else math.inf
 
     def dual_step(self, row: int, alpha: float, z: float, q: float) -> float:
-        """Return y clip(y alpha + (1 - y z) / q, 0, 1)."""
+        """Return the new dual of one row, y clip(y alpha + (1 - y z) / q, 0, 1)."""
         y = float(self.parts.train.y[row])
         return y * min(max(y * alpha + (1 - y * z) / max(q, _TINY), 0.0), 1.0)
 
     def dual_steps(self, alpha: Vec, z: Vec, q: float) -> Vec:
-        """Return ``dual_step`` for all rows, (m,)."""
+        """Return the new duals (m,) after a ``dual_step`` on every row."""
         y = self.parts.train.y
-        moved: Vec = y * np.clip(y * alpha + (1 - y * z) / q, 0.0, 1.0)
-        return moved
+        new_alpha: Vec = y * np.clip(y * alpha + (1 - y * z) / q, 0.0, 1.0)
+        return new_alpha
 
     def _slopes(self, part: Part, w: Vec) -> Mat:
         slopes: Mat = -part.y * (part.y * (part.x @ w) < 1)

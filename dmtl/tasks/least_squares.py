@@ -34,7 +34,7 @@ from dmtl.tasks.rows import (
 __all__ = ["LeastSquares", "LeastSquaresTask"]
 
 EXACT = 1e-13
-"""relative residual of a linear system that counts as solved"""
+"""The relative residual at which a linear system counts as solved."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class LeastSquares(RidgeSettings, Rescalable):
         task = self._build(data)
         if data.groups is None:
             return task
-        groups = np.resize(data.groups, len(data.y))  # A poison may have changed the number of rows.
+        groups = np.resize(data.groups, len(data.y))  # Data poisoning may have changed the number of rows.
         return replace(task, groups=groups if data.weights is None else groups[data.weights.train > 0])
 
     def _build(self, data: Dataset) -> LeastSquaresTask:
@@ -87,19 +87,19 @@ class LeastSquares(RidgeSettings, Rescalable):
         if is_sparse(x):
             return Iterative(self, parts, data.classes, top_eigenvalue(x) + self.l2)
         if x.shape[1] > len(x):
-            values, vectors = _thin(x)
+            eigenvalues, eigenvectors = _thin(x)
             hessian = None
         else:
             moment = second_moment(x)
-            values, vectors = np.linalg.eigh(moment)
+            eigenvalues, eigenvectors = np.linalg.eigh(moment)
             hessian = _with_ridge(moment, self.l2)
-        projection = vectors.T @ (parts.train.x.T @ apply_weights(parts.train, parts.train.y) / len(x))
-        values = np.maximum(values, 0.0) + self.l2  # rounding may have made an eigenvalue negative
-        return Decomposed(self, parts, data.classes, values, vectors, projection, hessian)
+        projection = eigenvectors.T @ (parts.train.x.T @ apply_weights(parts.train, parts.train.y) / len(x))
+        eigenvalues = np.maximum(eigenvalues, 0.0) + self.l2  # Rounding may have made some negative.
+        return Decomposed(self, parts, data.classes, eigenvalues, eigenvectors, projection, hessian)
 
 
 def _with_ridge(moment: Mat, l2: float) -> Mat:
-    """Return the Hessian (d, d), which methods must not change."""
+    """Return the Hessian ``moment`` + l2 I, (d, d), as a read-only array."""
     hessian: Mat = moment + l2 * np.eye(len(moment))
     hessian.flags.writeable = False
     return hessian
@@ -108,13 +108,13 @@ def _with_ridge(moment: Mat, l2: float) -> Mat:
 def _thin(x: Mat) -> tuple[Vec, Mat]:
     """Return the positive eigenvalues of X'X/m, ascending, and their eigenvectors (d, r), for fewer rows than columns.
 
-    They are those of XX'/m, so the cost is that of m^3 and m^2 d.
+    The eigenvalues equal those of the smaller matrix XX'/m, so the cost is of the order m^3 + m^2 d.
     """
-    wide = x.astype(np.float64, copy=False)
-    values, left = np.linalg.eigh(wide @ wide.T / len(x))
-    kept = values > values[-1] * len(x) * np.finfo(np.float64).eps
-    vectors: Mat = wide.T @ (left.T[kept].T / np.sqrt(len(x) * values[kept]))
-    return values[kept], vectors
+    x64 = x.astype(np.float64, copy=False)
+    eigenvalues, left_vectors = np.linalg.eigh(x64 @ x64.T / len(x))
+    is_nonzero = eigenvalues > eigenvalues[-1] * len(x) * np.finfo(np.float64).eps
+    eigenvectors: Mat = x64.T @ (left_vectors.T[is_nonzero].T / np.sqrt(len(x) * eigenvalues[is_nonzero]))
+    return eigenvalues[is_nonzero], eigenvectors
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -123,7 +123,7 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
 
     classes: int
     groups: NDArray[np.int64] | None = field(default=None, kw_only=True)
-    """(m,) the groups of the training rows, to which only the mixed model gives intercepts"""
+    """(m,) The group of each training row. Only the mixed model uses the groups, and gives each an intercept."""
     has_noise: ClassVar[bool] = True
 
     def misfit(self, w: Vec) -> float:
@@ -131,7 +131,7 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         return self._mean_loss(self.parts.train, w) * self.training_rows
 
     def expansion(self, w: Vec) -> Expansion:
-        """Return X'(Xw - y) and X'X."""
+        """Return the gradient X'(Xw - y) and the Hessian X'X of half the sum of squared residuals."""
         train = self.parts.train
         hessian = second_moment(scale_rows(train)) * train.x.shape[0]
         return Expansion(train.x.T @ self._slopes(train, w), hessian, np.ones((1, 1)))
@@ -141,7 +141,7 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         return train.x.T @ self._slopes(train, w), apply_weights(train, np.ones(len(train.y))), np.ones((1, 1))
 
     def alone(self) -> tuple[Vec, float]:
-        """Return the model of l2=auto, and the variance of its prior."""
+        """Return the local model that ``l2=auto`` gives, and its prior variance relative to the noise variance."""
         l2, w = for_numbers(self.parts.train, self.settings.bias)
         return w, 1 / (l2 * self.training_rows)
 
@@ -149,43 +149,48 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         return self._training_observations("gaussian", keeps_sparse, self.parts.train.y)._replace(groups=self.groups)
 
     def curvature(self, w: Vec) -> Mat:
-        """Return X'X/m + l2 I, (d, d)."""
+        """Return the Hessian X'X/m + l2 I, (d, d)."""
         return second_moment(scale_rows(self.parts.train)) + self._l2 * np.eye(self.dim)
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
-        """Return B'HB (r, r), by the scores of the columns of B."""
+        """Return the projected Hessian B'HB (r, r) for the ``basis`` B (d, r), without forming H."""
         return second_moment(scale_rows(self.parts.train) @ basis) + self._ridge_on(basis)
 
     def conjugate(self, alpha: Vec) -> float:
-        """Return mean(alpha^2 / (2v) - y alpha), v the weights; every ``alpha`` (m,) is feasible."""
+        """Return mean(alpha^2 / (2v) - y alpha), where v are the row weights. Every ``alpha`` (m,) is feasible."""
         train = self.parts.train
         residual = alpha if train.weights is None else alpha / train.weights
         return float(np.mean(alpha * (residual / 2 - train.y)))
 
     def dual_step(self, row: int, alpha: float, z: float, q: float) -> float:
-        """Return alpha + (v (y - z) - alpha) / (1 + v q), v the weight of the row."""
+        """Return the new dual of one row, alpha + (v (y - z) - alpha) / (1 + v q), where v is the row's weight."""
         train = self.parts.train
         weight = 1.0 if train.weights is None else float(train.weights[row])
         return alpha + (weight * (float(train.y[row]) - z) - alpha) / (1 + weight * q)
 
     def dual_steps(self, alpha: Vec, z: Vec, q: float) -> Vec:
-        """Return ``dual_step`` for all rows, (m,)."""
+        """Return the new duals (m,) after a ``dual_step`` on every row."""
         train = self.parts.train
         curvature = q if train.weights is None else q * train.weights
-        moved: Vec = alpha + (apply_weights(train, train.y - z) - alpha) / (1 + curvature)
-        return moved
+        new_alpha: Vec = alpha + (apply_weights(train, train.y - z) - alpha) / (1 + curvature)
+        return new_alpha
 
     def surprise(self, w: Vec) -> tuple[float, float]:
-        """Return half the squared error, and the squared error or the error rate; means over the training rows."""
+        """Return the mean loss on the training rows, and their mean squared error or, for classes, their error rate."""
         if self.classes:
             return SingleScore.surprise(self, w)
         loss = self._reported_loss(self.parts.train, w)
         return loss, 2 * loss * self.parts.unit**2
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
-        """Return the metrics of the mean prediction of ``models`` (m, d): those of their mean, with ``shares`` (m,)."""
-        mean = weighted_sum(shares, list(models))
-        return report(self.parts, self._mean_loss(self.parts.train, mean), lambda part: self._metrics(part, mean))
+        """Return the metrics of the average of ``models`` (m, d) with the weights ``shares`` (m,).
+
+        For a linear model, that equals averaging the predictions.
+        """
+        mean_model = weighted_sum(shares, list(models))
+        return report(
+            self.parts, self._mean_loss(self.parts.train, mean_model), lambda part: self._metrics(part, mean_model)
+        )
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
         return SingleScore._predicted(self, part, w) if self.classes else part.x @ w
@@ -206,72 +211,76 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
             return SingleScore._metrics(self, part, w)
         loss = self._reported_loss(part, w)
         if part.weights is None:
-            centred = part.y - np.add.reduce(part.y) / len(part.y)  # the bits of ``mean`` in a third of its time
-            variance = number(centred.dot(centred)) / len(centred)
+            deviations = part.y - np.add.reduce(part.y) / len(part.y)  # This equals ``mean`` bitwise, 3 times faster.
+            variance = number(deviations.dot(deviations)) / len(deviations)
         else:
-            shifted = part.y - part.y[np.argmax(part.weights)]  # equal targets then have a variance of exactly 0
-            variance = average_rows(part, (shifted - average_rows(part, shifted)) ** 2)
+            # After this shift, equal targets have a variance of exactly 0.
+            shifted_y = part.y - part.y[np.argmax(part.weights)]
+            variance = average_rows(part, (shifted_y - average_rows(part, shifted_y)) ** 2)
         return {"rmse": (2 * loss) ** 0.5, **({"r2": 1 - 2 * loss / variance} if variance > 0 else {})}
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Decomposed(LeastSquaresTask):
-    """A task with the spectrum of its Hessian H = X'X/m + l2 I."""
+    """A least-squares task that stores the eigendecomposition of its Hessian H = X'X/m + l2 I."""
 
     values: Vec
-    """(r,) eigenvalues of H, ascending; the other d - r are l2"""
+    """(r,) Eigenvalues of H, in ascending order. The other d - r eigenvalues equal l2."""
     vectors: Mat
-    """(d, r) their eigenvectors, one per column"""
+    """(d, r) The eigenvectors that belong to ``values``, one per column."""
     projection: Vec
-    """(r,) X'y/m in the eigenvectors' coordinates"""
+    """(r,) X'y/m in the basis of the eigenvectors."""
     hessian: Mat | None
-    """(d, d) H in double precision; None where there are more columns than rows"""
+    """(d, d) H in double precision, or None if there are more columns than rows."""
     direct_prox: ClassVar[bool] = True
 
     @property
     def smoothness(self) -> float:
-        """Lipschitz constant of the full-batch gradient: sigma_max^2 / m + l2."""
+        """The Lipschitz constant of the full-batch gradient, sigma_max^2 / m + l2."""
         return float(self.values[-1]) if len(self.values) else self.ridge
 
     @property
     def strong_convexity(self) -> float:
-        """Modulus of the full-batch loss: sigma_min^2 / m + l2."""
+        """The strong convexity constant of the full-batch loss, sigma_min^2 / m + l2."""
         return float(self.values[0]) if len(self.values) == self.dim else self.ridge
 
     def curvature(self, w: Vec) -> Mat:
-        """Return H."""
+        """Return the Hessian H, (d, d)."""
         return LeastSquaresTask.curvature(self, w) if self.hessian is None else self.hessian
 
-    def _with_curvature(self, added: float) -> dict[str, Any]:
-        hessian = None if self.hessian is None else _with_ridge(self.hessian, added)
-        return {"values": self.values + added, "hessian": hessian}
+    def _with_curvature(self, shift: float) -> dict[str, Any]:
+        hessian = None if self.hessian is None else _with_ridge(self.hessian, shift)
+        return {"values": self.values + shift, "hessian": hessian}
 
     def prox(self, v: Vec, rho: float) -> Vec:
         """Return v - (H + rho I)^-1 grad f(v), (d,): one Newton step is exact for a quadratic; rho > 0."""
-        along = v @ self.vectors
-        step = (self.values * along - self.projection) / (self.values + rho)
+        coordinates = v @ self.vectors
+        step = (self.values * coordinates - self.projection) / (self.values + rho)
         minimiser: Vec = v - self.vectors @ step
-        if len(self.values) < self.dim:  # outside the span of the rows the loss is the ridge alone
-            minimiser -= self.ridge / (self.ridge + rho) * (v - self.vectors @ along)
+        if len(self.values) < self.dim:  # Outside the span of the rows, only the ridge acts.
+            minimiser -= self.ridge / (self.ridge + rho) * (v - self.vectors @ coordinates)
         return minimiser.astype(v.dtype, copy=False)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Iterative(LeastSquaresTask):
-    """A task with sparse rows or a free intercept, whose Hessian is known by its products alone."""
+    """A least-squares task that uses its Hessian only through products with vectors.
+
+    It serves for sparse rows and for an unpenalised intercept.
+    """
 
     smoothness: float
-    """Lipschitz constant of the full-batch gradient: sigma_max^2 / m + l2"""
+    """The Lipschitz constant of the full-batch gradient, sigma_max^2 / m + l2."""
 
     def prox(self, v: Vec, rho: float) -> Vec:
         """Return v - (H + rho I)^-1 grad f(v), (d,), by conjugate gradients; rho > 0."""
         train = self.parts.train
         x = train.x.astype(np.float64, copy=False)
-        wide, rows = v.astype(np.float64), x.shape[0]
+        v64, rows = v.astype(np.float64), x.shape[0]
 
-        def product(s: Vec) -> Vec:
+        def multiply_hessian(s: Vec) -> Vec:
             hessian_product: Vec = x.T @ apply_weights(train, x @ s) / rows + (self._l2 + rho) * s
             return hessian_product
 
-        slope = x.T @ apply_weights(train, x @ wide - train.y) / rows + self._l2 * wide
-        return (wide - conjugate_gradients(product, slope, EXACT)).astype(v.dtype)
+        gradient = x.T @ apply_weights(train, x @ v64 - train.y) / rows + self._l2 * v64
+        return (v64 - conjugate_gradients(multiply_hessian, gradient, EXACT)).astype(v.dtype)

@@ -1,4 +1,4 @@
-"""Linear models: the gradients of any loss of their scores, in all the forms that methods ask for."""
+"""Base classes of linear models, which derive every form of gradient from the derivative of a loss by its scores."""
 
 from __future__ import annotations
 
@@ -22,110 +22,116 @@ from dmtl.tasks.rows import Part, RidgeTask, Targets, average_rows, batch_rows, 
 __all__ = ["LinearTask", "SingleScore", "second_moment", "signs", "top_eigenvalue", "two_classes"]
 
 LARGE = 500
-"""rows and columns of a sparse table above which its spectrum is found by iteration"""
+"""The spectrum of a sparse table with more rows and more columns than this is found iteratively."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
     """A ridge task with a convex loss of the scores z_i = x_i'w, one for each row or one for each row and class.
 
-    The gradient of a row's loss is x_i s_i', s_i the derivative of the loss by the scores.
+    The gradient of a row's loss is x_i s_i', where s_i is the derivative of the loss with respect to the scores.
     """
 
     solution: Vec | None = field(default=None, kw_only=True)
-    """(d,) the minimiser, where the choice of the ridge has found it"""
+    """(d,) The minimiser, if it was found while the task was built or its ridge was chosen. Otherwise it is None."""
     stackable: ClassVar[bool] = True
 
-    def with_ridge(self, l2: float, free: float) -> Self:
-        """Return the task with the ridge ``l2``, and with ``free`` for its intercepts."""
+    def with_ridge(self, l2: float, intercept_l2: float) -> Self:
+        """Return a copy of the task with the ridge ``l2`` on its weights and ``intercept_l2`` on its intercepts."""
         ridges = np.full(self.dim, l2, self.parts.train.x.dtype)
-        ridges[self.dim - self.intercepts :] = free
+        ridges[self.dim - self.intercepts :] = intercept_l2
         settings = replace(cast(Any, self.settings), l2=l2)
         return replace(self, settings=settings, ridges=ridges if self.intercepts else None)
 
     def ridged(self, settings: Any) -> Self:
-        """Return what ``settings`` build, bit for bit and on the same rows; this task is theirs with l2=0."""
+        """Return a task that is bitwise equal to the one that ``settings`` would build on the same rows.
+
+        This task must have been built from the same settings with l2=0.
+        """
         return replace(self, settings=settings, **self._with_curvature(settings.l2))
 
-    def _with_curvature(self, added: float) -> dict[str, Any]:
-        """Return the fields that change if so much is added to every eigenvalue of the Hessian."""
-        return {"smoothness": cast(Any, self).smoothness + added}
+    def _with_curvature(self, shift: float) -> dict[str, Any]:
+        """Return the new values of the fields that change if ``shift`` is added to every eigenvalue of the Hessian."""
+        return {"smoothness": cast(Any, self).smoothness + shift}
 
     def window(self, first: int, last: int) -> Self:
-        """Return the task with the training rows ``first`` .. ``last`` - 1 alone, whose minimiser is not known."""
-        part = RidgeTask.window(self, first, last)
-        return part if self.solution is None else replace(part, solution=None)
+        """Return the task with only the training rows ``first`` to ``last - 1``, and without a stored minimiser."""
+        task = RidgeTask.window(self, first, last)
+        return task if self.solution is None else replace(task, solution=None)
 
     def _ridge_on(self, basis: Mat) -> Mat:
-        """Return the Hessian (r, r) of the ridge on the columns of ``basis`` (d, r)."""
+        """Return the Hessian of the ridge, projected onto the columns of ``basis`` (d, r), as (r, r)."""
         return self.settings.l2 * (basis.T @ basis) if self.ridges is None else (basis.T * self.ridges) @ basis
 
     @abstractmethod
     def _slopes(self, part: Part, w: Vec) -> Mat:
-        """Return s, (m,) or (m, classes), times the weights of the rows."""
+        """Return the derivative s of each row's weighted loss with respect to its scores, (m,) or (m, classes)."""
 
     @property
     def strong_convexity(self) -> float:
-        """Modulus of the loss: the least ridge."""
+        """The strong convexity constant of the loss, which is the smallest ridge of any parameter."""
         return self.settings.l2 if self.ridges is None else float(self.ridges.min())
 
     @property
     def intercepts(self) -> int:
-        """Number of last parameters that multiply the constant 1: one for each score of a row."""
+        """The number of intercepts. They are the last parameters, and there is one for each score of a row."""
         return self.dim // self.parts.train.x.shape[1] if self.settings.bias else 0
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
-        """Return X's/m + l2 w, (d,)."""
+        """Return the gradient X's/m + l2 w, (d,), on a mini-batch if ``rng`` is given."""
         part = self.parts.train if rng is None else draw(self._sampled_rows, self.settings.batch, rng)
-        # ``dot`` has the bits of ``@``, and is called in less than half the time.
+        # ``dot`` is bitwise equal to ``@``, and has less than half of its overhead.
         l2 = self.settings.l2 if self.ridges is None else self.ridges
         gradient: Vec = part.x.T.dot(self._slopes(part, w)).ravel() / len(part.y) + l2 * w
         return gradient
 
     @classmethod
     def _prepare_gradients(cls, tasks: Sequence[Self]) -> Callable[[Mat], Mat] | None:
-        """Return a function from a model for each task (n, d) to the full gradients, with the bits of ``grad``.
+        """Return a function that maps one model per task (n, d) to the full-batch gradients, or None if unsupported.
 
-        Only the products with the rows are taken task by task, because padding would change their last bits.
+        The gradients are bitwise equal to those of ``grad``. Only the products with the rows are computed task by task,
+        because padding would change their last bits.
         """
         parts = [task.parts.train for task in tasks]
         if cls.grad is not LinearTask.grad or any(part.x.dtype != np.float64 for part in parts):
             return None
         dim = tasks[0].dim
-        counts = np.array([[len(part.y)] for part in parts], np.float64)
+        row_counts = np.array([[len(part.y)] for part in parts], np.float64)
         ridges = np.array([np.broadcast_to(task._l2, dim) for task in tasks])
-        # Some kernels of BLAS add in another order unless a vector is aligned as a fresh one is.
-        aligned = np.empty((len(tasks), dim + dim % 2))[:, :dim]
-        calls = [(part.x.T.dot, task._slopes, part, w) for task, part, w in zip(tasks, parts, aligned, strict=True)]
+        # Some kernels of BLAS add in another order unless a vector is aligned like a newly allocated one.
+        aligned_models = np.empty((len(tasks), dim + dim % 2))[:, :dim]
+        calls = [
+            (part.x.T.dot, task._slopes, part, w) for task, part, w in zip(tasks, parts, aligned_models, strict=True)
+        ]
 
-        def compute(models: Mat) -> Mat:
-            aligned[:] = models
-            products = np.array([multiply(find_slopes(part, w)) for multiply, find_slopes, part, w in calls])
-            gradients: Mat = products.reshape(models.shape) / counts + ridges * models
+        def compute_gradients(models: Mat) -> Mat:
+            aligned_models[:] = models
+            products = np.array([multiply(differentiate(part, w)) for multiply, differentiate, part, w in calls])
+            gradients: Mat = products.reshape(models.shape) / row_counts + ridges * models
             return gradients
 
-        return compute
+        return compute_gradients
 
     def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         gradient: Vec = (part.x.T @ self._slopes(part, w)).ravel() / len(part.y) + self._l2 * w
         return gradient
 
     def clipped_grad(self, w: Vec, clip: float, order: int) -> Vec:
-        """Return the full-batch gradient (d,), that of each row's loss shortened to ``clip`` in the 1- or 2-norm."""
+        """Return the full-batch gradient (d,), with each row's gradient clipped to the 1- or 2-norm ``clip``."""
         x, slopes = self.parts.train.x, self._slopes(self.parts.train, w).reshape(self.training_rows, -1)
         # Both norms of the outer product x_i s_i' are products of norms.
-        sizes = row_norms(x, order) * np.linalg.norm(slopes, order, axis=1)
-        shares = (clip / np.maximum(sizes, clip) / len(slopes)).astype(x.dtype)
-        gradient: Vec = (x.T @ (slopes * shares[:, None])).ravel() + self._l2 * w
+        gradient_norms = row_norms(x, order) * np.linalg.norm(slopes, order, axis=1)
+        row_factors = (clip / np.maximum(gradient_norms, clip) / len(slopes)).astype(x.dtype)
+        gradient: Vec = (x.T @ (slopes * row_factors[:, None])).ravel() + self._l2 * w
         return gradient
 
     def reweighted_grad(self, w: Vec, weigh: Callable[[Vec], Vec], rng: np.random.Generator | None = None) -> Vec:
-        """Return the gradient (d,) at ``w``, each row's part times ``weigh(losses)`` (m,)."""
+        """Return the gradient (d,) at ``w``, with each row's term multiplied by its entry of ``weigh(losses)`` (m,)."""
         part = draw(self.parts.train, self.settings.batch, rng)
         return self._weigh_gradient(part, w, weigh(self._row_losses(part, w)))
 
     def weighted_grad(self, w: Vec, weights: Vec, rng: np.random.Generator | None = None) -> Vec:
-        """Return the gradient (d,) at ``w``, each row's part times its ``weights`` (m,)."""
+        """Return the gradient (d,) at ``w``, with each row's term multiplied by its entry of ``weights`` (m,)."""
         rows = batch_rows(self.training_rows, self.settings.batch, rng)
         return self._weigh_gradient(select_rows(self.parts.train, rows), w, weights[rows])
 
@@ -156,7 +162,7 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
         return 1.0 if weights is None else number(np.mean(weights))
 
     def surprise(self, w: Vec) -> tuple[float, float]:
-        """Return loss and error, means over the training rows."""
+        """Return the mean loss and the error rate on the training rows."""
         metrics = self._metrics(self.parts.train, w)
         return metrics["loss"], metrics["error"]
 
@@ -167,17 +173,17 @@ class SingleScore(LinearTask, Dual):
 
     @property
     def dim(self) -> int:
-        """Length d of the parameter vector."""
+        """The length d of the parameter vector."""
         return int(self.parts.train.x.shape[1])
 
     @property
     def rows(self) -> Mat:
-        """(m, d) the training rows, with the bias column."""
+        """The training rows (m, d), including the bias column."""
         return self.parts.train.x
 
     @property
     def ridge(self) -> float:
-        """l2; raises CompatibilityError where intercepts have another ridge."""
+        """The ridge ``l2`` of all parameters. Raises CompatibilityError if the intercepts have a different ridge."""
         if self.ridges is not None:
             raise CompatibilityError(
                 "the method works on the dual, with one ridge for all parameters, and l2=auto leaves intercepts free. "
@@ -186,16 +192,16 @@ class SingleScore(LinearTask, Dual):
         return self.settings.l2
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
-        """Return 1 for the class of each row and 0 for the other: the scores have no scale."""
+        """Return the predicted classes as one-hot rows (m, 2), because the scores are not calibrated probabilities."""
         return two_classes((part.x @ w > 0).astype(w.dtype))
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         return {"error": average_rows(part, (part.x @ w > 0) != (part.y > 0)), "loss": self._reported_loss(part, w)}
 
 
-def two_classes(share: Vec) -> Mat:
-    """Return the shares of both classes (m, 2) from that of class 1 (m,)."""
-    return np.column_stack((1 - share, share))
+def two_classes(probability: Vec) -> Mat:
+    """Return the probabilities (m, 2) of both classes, given the probability (m,) of class 1."""
+    return np.column_stack((1 - probability, probability))
 
 
 def signs(y: Vec) -> Targets:
@@ -204,21 +210,24 @@ def signs(y: Vec) -> Targets:
 
 
 def scale_rows(part: Part) -> Mat:
-    """Return the features (m, q) times the roots of the weights, so that their second moment is the weighted one."""
+    """Return the features (m, q) times the square roots of the row weights.
+
+    The second moment of the result is the weighted second moment of the features.
+    """
     if part.weights is None:
         return part.x
     roots = np.sqrt(part.weights)[:, None]
     x: Any = part.x
-    scaled: Mat = x.multiply(roots).tocsr() if is_sparse(x) else x * roots
-    return scaled
+    scaled_x: Mat = x.multiply(roots).tocsr() if is_sparse(x) else x * roots
+    return scaled_x
 
 
 def second_moment(x: Mat) -> Mat:
-    """Return X'X/m (q, q), an array, in double precision whatever that of ``x``."""
+    """Return X'X/m as a dense array (q, q) in double precision, whatever the type of ``x``."""
     if is_sparse(x):
         return gram(x, np.full(x.shape[0], 1 / x.shape[0]))
-    wide = x.astype(np.float64, copy=False)
-    return wide.T @ wide / len(x)
+    x64 = x.astype(np.float64, copy=False)
+    return x64.T @ x64 / len(x)
 
 
 def top_eigenvalue(x: Mat) -> float:
@@ -227,9 +236,9 @@ def top_eigenvalue(x: Mat) -> float:
     if is_sparse(x) and min(x.shape) > LARGE:
         from scipy.sparse.linalg import svds
 
-        # A fixed start, so that all ranks find the same number.
-        wide = x.astype(np.float64, copy=False)
-        largest = float(svds(wide, k=1, v0=np.ones(min(x.shape)), return_singular_vectors=False)[0])
-        return float(largest**2 / rows)
+        # The start vector is fixed, so that all ranks find the same number.
+        x64 = x.astype(np.float64, copy=False)
+        sigma_max = float(svds(x64, k=1, v0=np.ones(min(x.shape)), return_singular_vectors=False)[0])
+        return float(sigma_max**2 / rows)
     moment = second_moment(x) if columns <= rows else second_moment(x.T) * (columns / rows)
     return number(np.linalg.eigvalsh(moment)[-1])

@@ -24,9 +24,9 @@ __all__ = ["Logistic", "LogisticTask"]
 
 _STEPS = 100
 _CLOSE = 1e-15
-"""relative change of a Newton step at which the iteration ends"""
+"""Newton's method stops when the relative size of its step falls to this value."""
 _TINY = 1e-300
-"""in place of 0 in a logarithm that is multiplied by 0"""
+"""This replaces 0 in a logarithm that is multiplied by 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,14 +73,14 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
     """Logistic regression bound to data; see ``Logistic``. Its smoothness is sigma_max^2 / (4m) + l2."""
 
     def curvature(self, w: Vec) -> Mat:
-        """Return X'diag(s (1 - s))X/m + l2 I, s = sigmoid(-y Xw), (d, d).
+        """Return the Hessian X'diag(s (1 - s))X/m + l2 I, (d, d), where s = sigmoid(-y Xw).
 
-        It is in double precision, as a small ridge would be lost in single.
+        The result is in double precision, because a small ridge would be lost in single precision.
         """
         return gram(self.parts.train.x, self._bend(w)) + self._l2 * np.eye(self.dim)
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
-        """Return B'HB (r, r), by the scores of the columns of B."""
+        """Return the projected Hessian B'HB (r, r) for the ``basis`` B (d, r), without forming H."""
         scores = self.parts.train.x @ basis
         return gram(scores, self._bend(w)) + self._ridge_on(basis)
 
@@ -90,16 +90,18 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
 
     def _solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
         x, ridge = self.parts.train.x, self._l2 + rho
-        if is_sparse(x) or self.dim > self.training_rows:  # the Hessian would be larger than the data
+        if is_sparse(x) or self.dim > self.training_rows:  # The Hessian would be larger than the data.
 
-            def solve(p: Vec, g: Vec) -> Vec:
-                bend = self._bend(p).astype(x.dtype)
-                return conjugate_gradients(lambda s: x.T @ (bend * (x @ s)) + ridge * s, g, tolerance=1e-3)
+            def solve(model: Vec, gradient: Vec) -> Vec:
+                curvatures = self._bend(model).astype(x.dtype)
+                return conjugate_gradients(lambda s: x.T @ (curvatures * (x @ s)) + ridge * s, gradient, tolerance=1e-3)
         else:
             diagonal = ridge * np.eye(self.dim)
 
-            def solve(p: Vec, g: Vec) -> Vec:
-                return np.linalg.solve(gram(x, self._bend(p)) + diagonal, g).astype(g.dtype, copy=False)
+            def solve(model: Vec, gradient: Vec) -> Vec:
+                return np.linalg.solve(gram(x, self._bend(model)) + diagonal, gradient).astype(
+                    gradient.dtype, copy=False
+                )
 
         return solve
 
@@ -107,11 +109,14 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
         return self._training_observations("bernoulli", keeps_sparse, (self.parts.train.y + 1) / 2)
 
     def _bends(self, w: Vec) -> tuple[Vec, Mat]:
-        bend = self._bend(w) * self.training_rows
-        return bend, bend.sum(keepdims=True)[None]
+        curvatures = self._bend(w) * self.training_rows
+        return curvatures, curvatures.sum(keepdims=True)[None]
 
     def conjugate(self, alpha: Vec) -> float:
-        """Return mean(v (p log p + (1 - p) log(1 - p))), p = y alpha / v, v the weights; infinite outside [0, 1]."""
+        """Return mean(v (p log p + (1 - p) log(1 - p))), where v are the row weights and p = y alpha / v.
+
+        The result is infinite if any p is outside [0, 1].
+        """
         train = self.parts.train
         p = np.asarray(train.y * alpha, np.float64)
         if train.weights is not None:
@@ -121,29 +126,32 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
         return -float(np.mean(apply_weights(train, _entropy(p)))) if ((p >= 0) & (p <= 1)).all() else math.inf
 
     def dual_step(self, row: int, alpha: float, z: float, q: float) -> float:
-        """Return y v p, v the weight of the row, and p the root of log(p / (1 - p)) + y z + q (v p - y alpha)."""
+        """Return the new dual y v p of one row with the weight v.
+
+        Here p is the root of log(p / (1 - p)) + y z + q (v p - y alpha).
+        """
         train = self.parts.train
         y = float(train.y[row])
         weight = 1.0 if train.weights is None else float(train.weights[row])
         return y * weight * _root(q * y * alpha - y * z, q * weight)
 
     def dual_steps(self, alpha: Vec, z: Vec, q: float) -> Vec:
-        """Return ``dual_step`` for all rows, (m,)."""
+        """Return the new duals (m,) after a ``dual_step`` on every row."""
         train = self.parts.train
         y = train.y
-        levels = y * (q * alpha - z)
+        offsets = y * (q * alpha - z)
         curvatures = [q] * len(y) if train.weights is None else (q * train.weights).tolist()
-        return apply_weights(train, y * np.fromiter(map(_root, levels.tolist(), curvatures), y.dtype, len(y)))
+        return apply_weights(train, y * np.fromiter(map(_root, offsets.tolist(), curvatures), y.dtype, len(y)))
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
-        """Return the metrics of the mean of the probabilities by ``models`` (m, d), with ``shares`` (m,)."""
+        """Return the metrics of the probabilities of ``models`` (m, d), averaged with the weights ``shares`` (m,)."""
 
-        def mean(part: Part) -> Mat:
-            first = weighted_sum(shares, [_sigmoids(part.x @ w) for w in models])
-            return np.stack((first, 1 - first), axis=1)
+        def average_probabilities(part: Part) -> Mat:
+            class_0_probabilities = weighted_sum(shares, [_sigmoids(part.x @ w) for w in models])
+            return np.stack((class_0_probabilities, 1 - class_0_probabilities), axis=1)
 
         train, held_out, test = (part._replace(y=np.stack((part.y < 0, part.y > 0), axis=1)) for part in self.parts[:3])
-        return report_classes(Parts(train, held_out, test, None), mean)
+        return report_classes(Parts(train, held_out, test, None), average_probabilities)
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
         return two_classes(probabilities(np.column_stack((np.zeros(len(part.y)), part.x @ w)))[:, 1])
@@ -155,7 +163,7 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
         return apply_weights(part, np.logaddexp(0.0, -part.y * (part.x @ w)))
 
     def _bend(self, w: Vec) -> Vec:
-        """Return the second derivative of each row's loss by its score, divided by the number of rows, (m,)."""
+        """Return the second derivative (m,) of each row's loss with respect to its score, divided by the row count."""
         train = self.parts.train
         s = _sigmoids(train.y * (train.x @ w))
         return apply_weights(train, s * (1 - s) / len(train.y))
@@ -163,23 +171,26 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
 
 def _sigmoids(margin: Vec) -> Vec:
     """Return sigmoid(-margin), (m,), the probability of the wrong label, without overflow."""
-    share: Vec = np.exp(-np.logaddexp(0.0, margin))
-    return share
+    error_probabilities: Vec = np.exp(-np.logaddexp(0.0, margin))
+    return error_probabilities
 
 
-def _root(level: float, q: float) -> float:
-    """Return sigmoid(s), s the root of s + q sigmoid(s) - level: Newton steps within a shrinking interval."""
-    low, high = level - q, level
+def _root(offset: float, q: float) -> float:
+    """Return sigmoid(s), where s solves s + q sigmoid(s) = ``offset``.
+
+    The root is found by Newton steps, with bisection whenever a step leaves the bracketing interval.
+    """
+    low, high = offset - q, offset
     s = min(max(0.0, low), high)
     for _ in range(_STEPS):
         p = _sigmoid(s)
-        rest = s + q * p - level
-        low, high = (s, high) if rest < 0 else (low, s)
-        after = s - rest / (1 + q * p * (1 - p))
-        after = after if low <= after <= high else (low + high) / 2
-        if abs(after - s) <= _CLOSE * (1 + abs(s)):
-            return _sigmoid(after)
-        s = after
+        residual = s + q * p - offset
+        low, high = (s, high) if residual < 0 else (low, s)
+        next_s = s - residual / (1 + q * p * (1 - p))
+        next_s = next_s if low <= next_s <= high else (low + high) / 2
+        if abs(next_s - s) <= _CLOSE * (1 + abs(s)):
+            return _sigmoid(next_s)
+        s = next_s
     return _sigmoid(s)
 
 
@@ -188,6 +199,6 @@ def _sigmoid(s: float) -> float:
 
 
 def _entropy(p: Vec) -> Vec:
-    """Return -p log p - (1 - p) log(1 - p), (m,), which is 0 at both ends."""
-    rest = 1 - p
-    return -(p * np.log(np.maximum(p, _TINY)) + rest * np.log(np.maximum(rest, _TINY)))
+    """Return the binary entropy -p log p - (1 - p) log(1 - p), (m,), which is 0 for p = 0 and p = 1."""
+    complement = 1 - p
+    return -(p * np.log(np.maximum(p, _TINY)) + complement * np.log(np.maximum(complement, _TINY)))

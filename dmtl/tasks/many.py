@@ -25,6 +25,7 @@ INNER: dict[str, type[Hinge] | type[LeastSquares] | type[Logistic]] = {
     "least-squares": LeastSquares,
     "logistic": Logistic,
 }
+"""The tasks that ``Many`` can wrap, by name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,39 +62,40 @@ class Many(Rescalable):
     def build(self, data: Dataset) -> Any:
         """Return the task of a rank with these ``data``."""
         refuse_unused("many", data.weights is not None, data.exposure is not None)
-        inner = INNER[self.inner](self.l2, self.batch, bias=False)
+        inner_settings = INNER[self.inner](self.l2, self.batch, bias=False)
         try:
-            return inner.build(self._in_blocks(data))
+            return inner_settings.build(self._in_blocks(data))
         except ConfigError as error:
             raise ConfigError(str(error).replace(f"task {self.inner!r}", "task 'many'")) from None
 
     def _in_blocks(self, data: Dataset) -> Dataset:
+        """Return the data with one block of features per natural task, and with interleaved training rows."""
         origin = data.origin or Origin(_single(data.y), _single(data.held_y), _single(data.test_y), 1)
         x = self._blocks(data.x, origin.train, origin.tasks)
         held_x = self._blocks(data.held_x, origin.held, origin.tasks)
         test_x = self._blocks(data.test_x, origin.test, origin.tasks)
         return _in_turn(replace(data, x=x, held_x=held_x, test_x=test_x, truth=None), origin)
 
-    def _blocks(self, x: Mat, number: Numbers, tasks: int) -> Mat:
-        """Return (m, tasks q) each row in the block of its task."""
+    def _blocks(self, x: Mat, task_indices: Numbers, task_count: int) -> Mat:
+        """Return the rows (m, tasks q) with the features of each in the block of its task, and 0 elsewhere."""
         rows = np.concatenate([x, np.ones((len(x), int(self.bias)), x.dtype)], axis=1)
-        wide = np.zeros((len(x), tasks, rows.shape[1]), rows.dtype)
-        wide[np.arange(len(x)), number] = rows
-        return wide.reshape(len(x), tasks * rows.shape[1])
+        blocks = np.zeros((len(x), task_count, rows.shape[1]), rows.dtype)
+        blocks[np.arange(len(x)), task_indices] = rows
+        return blocks.reshape(len(x), task_count * rows.shape[1])
 
 
 def _single(y: Vec) -> Numbers:
-    """Return task 0 for each row, where the data have no natural tasks."""
+    """Return the task index 0 for each row, for data that have no natural tasks."""
     return np.zeros(len(y), np.int64)
 
 
 def _in_turn(data: Dataset, origin: Origin) -> Dataset:
     """Reorder the training rows so that the tasks alternate."""
-    number = origin.train
-    turn = np.empty(len(number), np.int64)
-    for task in np.unique(number):
-        rows = np.flatnonzero(number == task)
-        turn[rows] = np.arange(len(rows))
-    order = np.lexsort((number, turn))
+    task_indices = origin.train
+    index_in_task = np.empty(len(task_indices), np.int64)
+    for task in np.unique(task_indices):
+        rows = np.flatnonzero(task_indices == task)
+        index_in_task[rows] = np.arange(len(rows))
+    order = np.lexsort((task_indices, index_in_task))
     half = None if data.half is None else data.half[order]
-    return replace(data, x=data.x[order], y=data.y[order], half=half, origin=origin._replace(train=number[order]))
+    return replace(data, x=data.x[order], y=data.y[order], half=half, origin=origin._replace(train=task_indices[order]))

@@ -42,7 +42,7 @@ class MLP(RidgeSettings, Rescalable):
     weights N(0, 2 / inputs) for relu and N(0, 1 / inputs) for tanh, biases 0, the same on all ranks of one seed.
     Metrics: error (of equal scores the lowest label is predicted) and loss (without l2), or for numbers rmse and r2.
 
-    The start for relu is that of He, Zhang, Ren and Sun, ICCV 2015.
+    The initialisation for relu is that of He, Zhang, Ren and Sun, ICCV 2015.
     """
 
     hidden: str = "64"
@@ -71,19 +71,19 @@ class MLP(RidgeSettings, Rescalable):
             return one_hot(y, data.classes) if data.classes else y[:, None]
 
         parts = prepare("mlp", data, False, encode)
-        inner = tuple(int(width) for width in self.hidden.split("x"))
+        hidden_widths = tuple(int(width) for width in self.hidden.split("x"))
         return MLPTask(
-            self, parts, (data.x.shape[1], *inner, data.classes or 1), data.classes, _groups=data.split_groups
+            self, parts, (data.x.shape[1], *hidden_widths, data.classes or 1), data.classes, _groups=data.split_groups
         )
 
 
 class Pass(NamedTuple):
-    """What back-propagation needs of a forward pass."""
+    """The values of a forward pass that back-propagation needs."""
 
     inputs: tuple[Mat, ...]
-    """the input of each layer, (m, width)"""
+    """The input (m, width) of each layer."""
     scores: Mat
-    """(m, outputs)"""
+    """(m, outputs) The output of the last layer."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -92,35 +92,35 @@ class MLPTask(NetworkTask):
 
     settings: MLP
     widths: tuple[int, ...]
-    """of the input, of each hidden layer, and of the output"""
+    """The widths of the input, of each hidden layer, and of the output."""
     classes: int
 
     @cached_property
     def layers(self) -> Mapping[str, Layer]:
-        """Each layer's weights with its biases as the last row."""
-        by_name, at = {}, 0
-        for number, shape in enumerate(zip(self.widths, self.widths[1:], strict=False), 1):
-            end = at + (shape[0] + 1) * shape[1]
-            name = "head" if number == len(self.widths) - 1 else f"hidden{number}"
-            by_name[name] = Layer(slice(at, end), (shape[0] + 1, shape[1]))
-            at = end
-        return by_name
+        """The layers by name. Each is a matrix of weights, with the biases as its last row."""
+        layers, offset = {}, 0
+        for depth, shape in enumerate(zip(self.widths, self.widths[1:], strict=False), 1):
+            end = offset + (shape[0] + 1) * shape[1]
+            name = "head" if depth == len(self.widths) - 1 else f"hidden{depth}"
+            layers[name] = Layer(slice(offset, end), (shape[0] + 1, shape[1]))
+            offset = end
+        return layers
 
     @property
     def dim(self) -> int:
-        """Length d of the parameter vector."""
+        """The length d of the parameter vector."""
         return self.layers["head"].where.stop  # type: ignore[no-any-return]
 
     def start(self, rng: np.random.Generator) -> Vec:
-        """Return weights N(0, g / inputs), g = 2 for relu and 1 for tanh, and biases of 0."""
+        """Return initial weights drawn from N(0, g / inputs), with g = 2 for relu and 1 for tanh, and biases of 0."""
         gain = 2.0 if self.settings.activation == "relu" else 1.0
-        parts = []
+        blocks = []
         for rows, columns in (layer.shape for layer in self.layers.values()):
-            parts += [rng.standard_normal((rows - 1) * columns) * np.sqrt(gain / (rows - 1)), np.zeros(columns)]
-        return np.concatenate(parts).astype(self.parts.train.x.dtype)
+            blocks += [rng.standard_normal((rows - 1) * columns) * np.sqrt(gain / (rows - 1)), np.zeros(columns)]
+        return np.concatenate(blocks).astype(self.parts.train.x.dtype)
 
     def surprise(self, w: Vec) -> tuple[float, float]:
-        """Return loss, and error or squared error; means over the training rows."""
+        """Return the mean training loss, and the training error rate or, for regression, mean squared error."""
         loss = self._mean_loss(self.parts.train, w)
         if not self.classes:
             return loss, 2 * loss * self.parts.unit**2
@@ -128,9 +128,9 @@ class MLPTask(NetworkTask):
         return loss, float(np.mean(scores.argmax(axis=1) != self.parts.train.y.argmax(axis=1)))
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
-        """Return the metrics of the mean of the predictions by ``models`` (m, d), with ``shares`` (m,)."""
-        mean, y = self._mean_prediction(self.parts.train, models, shares), self.parts.train.y
-        loss = class_metrics(mean, y)["loss"] if self.classes else float(np.mean((mean - y) ** 2)) / 2
+        """Return the metrics of the predictions of ``models`` (m, d), averaged with the weights ``shares`` (m,)."""
+        prediction, y = self._mean_prediction(self.parts.train, models, shares), self.parts.train.y
+        loss = class_metrics(prediction, y)["loss"] if self.classes else float(np.mean((prediction - y) ** 2)) / 2
         return report(self.parts, loss, lambda part: self._evaluate_blend(part, models, shares))
 
     def _matrices(self, w: Vec) -> list[Mat]:
@@ -144,21 +144,21 @@ class MLPTask(NetworkTask):
         return Pass(tuple(inputs), inputs[-1] @ matrices[-1][:-1] + matrices[-1][-1])
 
     def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None, weights: Vec | None = None) -> Vec:
-        """Return the gradient (d,) by back-propagation, each row's part times its ``weights`` (m,)."""
+        """Return the gradient (d,) by back-propagation, with each row's term multiplied by its ``weights`` (m,)."""
         inputs, scores = self._forward(part.x, w)
-        back = (probabilities(scores) if self.classes else scores) - part.y
-        # A factor of the data's own type, or single precision would become double.
-        back *= (1 / len(back) if weights is None else weights[:, None] / len(back)) * np.ones((), back.dtype)
+        delta = (probabilities(scores) if self.classes else scores) - part.y
+        # The factor has the data's own type, because single precision would otherwise become double.
+        delta *= (1 / len(delta) if weights is None else weights[:, None] / len(delta)) * np.ones((), delta.dtype)
         gradient, matrices = w * self.settings.l2, self._matrices(w)
         slices = [layer.where for layer in self.layers.values()]
-        for number in reversed(range(len(matrices))):
-            h, where = inputs[number], slices[number]
-            end = where.stop - back.shape[1]
-            gradient[where.start : end] += (h.T @ back).ravel()
-            gradient[end : where.stop] += back.sum(axis=0)
-            if number:
-                slope = h > 0 if self.settings.activation == "relu" else 1 - h * h
-                back = (back @ matrices[number][:-1].T) * slope
+        for index in reversed(range(len(matrices))):
+            h, layer_slice = inputs[index], slices[index]
+            end = layer_slice.stop - delta.shape[1]
+            gradient[layer_slice.start : end] += (h.T @ delta).ravel()
+            gradient[end : layer_slice.stop] += delta.sum(axis=0)
+            if index:
+                activation_slope = h > 0 if self.settings.activation == "relu" else 1 - h * h
+                delta = (delta @ matrices[index][:-1].T) * activation_slope
         return gradient
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
@@ -169,21 +169,21 @@ class MLPTask(NetworkTask):
         return cross_entropies(scores, part.y)
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
-        predicted = self._mean_prediction(part, w[None], np.ones(1))
-        return predicted if self.classes else predicted[:, 0]
+        predictions = self._mean_prediction(part, w[None], np.ones(1))
+        return predictions if self.classes else predictions[:, 0]
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         return self._evaluate_blend(part, w[None], np.ones(1))
 
     def _mean_prediction(self, part: Part, models: Mat, shares: Vec) -> Mat:
-        """Return (rows, outputs) the mean of the models' probabilities or numbers."""
+        """Return the weighted mean (rows, outputs) of the probabilities or numbers that the ``models`` predict."""
         scores = [self._forward(part.x, w).scores for w in models]
         return weighted_sum(shares, [probabilities(z) for z in scores] if self.classes else scores)
 
     def _evaluate_blend(self, part: Part, models: Mat, shares: Vec) -> Mapping[str, float]:
         """Return the metrics of the mean prediction on some rows."""
-        mean, y = self._mean_prediction(part, models, shares), part.y
+        prediction, y = self._mean_prediction(part, models, shares), part.y
         if self.classes:
-            return class_metrics(mean, y)
-        square, variance = float(np.mean((mean - y) ** 2)), float(np.var(y))
-        return {"rmse": square**0.5, **({"r2": 1 - square / variance} if variance > 0 else {})}
+            return class_metrics(prediction, y)
+        mse, variance = float(np.mean((prediction - y) ** 2)), float(np.var(y))
+        return {"rmse": mse**0.5, **({"r2": 1 - mse / variance} if variance > 0 else {})}

@@ -1,7 +1,8 @@
-"""Tasks whose loss is a mean over rows of data: mini-batches, halves, windows and reported metrics.
+"""Base classes of tasks whose loss is a mean over rows of data.
 
-A task implements the loss of single rows, its gradient and its metrics on any rows; the base classes derive the rest.
-Most tasks are a ``RidgeTask``, the linear ones a ``_linear.LinearTask``.
+A task implements the loss of single rows, its gradient, and its metrics on any rows. From these the base classes derive
+mini-batches, the two halves of the training rows, windows of consecutive rows, and the reported metrics. Most tasks are
+a ``RidgeTask``, and the linear ones are a ``linear.LinearTask``.
 """
 
 from __future__ import annotations
@@ -48,27 +49,28 @@ __all__ = [
 ]
 
 Targets = NDArray[np.floating[Any]]
-"""(m,) numbers or signs, or (m, classes) one-hot rows"""
+"""Encoded targets: numbers or signs (m,), or one-hot rows (m, classes)."""
 _SAMPLED_ROWS = 32
+"""The size of the fixed sample of training rows on which a neural network compares models."""
 _MOST_DECIDING_ROWS = 500
-"""the most training rows that a network sets aside: they are evaluated in each round"""
+"""The maximum number of training rows that a neural network holds out, as they are evaluated in every round."""
 
 
 class Part(NamedTuple):
-    """Rows as a loss reads them."""
+    """A set of rows, with features and targets in the form that a loss needs."""
 
     x: Mat
-    """(m, q) features; q = p + 1 with the constant 1 last where there is a bias, else q = p"""
+    """(m, q) The features. With a bias, q = p + 1 and the last column is the constant 1; otherwise q = p."""
     y: Targets
 
     @property
     def weights(self) -> Vec | None:
-        """(m,) the factor of each row's loss; None: 1."""
+        """The factor (m,) of each row's loss, or None if all factors are 1."""
         return None
 
     @property
     def offsets(self) -> Vec | None:
-        """(m,) the logarithm of each row's exposure; None: 0."""
+        """The logarithm (m,) of each row's exposure, or None if there is no exposure."""
         return None
 
 
@@ -85,7 +87,7 @@ class WeightedPart(NamedTuple):
 
 
 def select_rows(part: Part, rows: Any) -> Part:
-    """Return some rows of a part, with their weights and offsets."""
+    """Return the ``rows`` of a part, given as indices, a mask or a slice, with their weights and offsets."""
     return type(part)._make(None if column is None else column[rows] for column in part)
 
 
@@ -109,18 +111,19 @@ def average_rows(part: Part, values: NDArray[Any]) -> float:
 
 
 class Parts(NamedTuple):
-    """One rank's rows by their use."""
+    """The training, held-out and test rows of one rank."""
 
     train: Part
     held_out: Part
     test: Part
     half: Mask | None
-    """(m,) the training rows of the second half; None: every second row"""
+    """(m,) A mask of the training rows in the second half, or None if that half is every second row."""
     level: float = 0.0
+    """The constant that was subtracted from the targets; see ``Dataset``."""
     unit: float = 1.0
-    """those of the ``Dataset``: errors and predictions are in the units of the user, losses are not"""
+    """The divisor of the targets. Errors and predictions are converted back to the user's units, but losses are not."""
     repeats: float = 1.0
-    """training rows for each observation of the target; see ``count_repeats``"""
+    """The number of training rows per distinct observation of the target; see ``count_repeats``."""
 
 
 class Rescalable(TaskSettings):
@@ -135,7 +138,7 @@ class Rescalable(TaskSettings):
 
     @default
     def centred(self) -> bool:
-        """Whether a level may be subtracted from them: not where the user has left out the intercept."""
+        """Whether a constant may be subtracted from the targets, which requires an intercept."""
         return getattr(self, "bias", True)
 
 
@@ -146,7 +149,7 @@ class RidgeSettings(TaskSettings):
 
     @default
     def l2(self) -> float:
-        """Weight of the ridge."""
+        """The weight of the ridge penalty."""
         return 0.0
 
     @default
@@ -164,22 +167,25 @@ class RowTask(Windowed):
 
     @property
     def batches(self) -> int:
-        """Mini-batches in an epoch."""
+        """The number of mini-batches in an epoch."""
         return -(-self.training_rows // self.settings.batch) if self.settings.batch else 1
 
     @property
     def training_rows(self) -> int:
-        """Number of rows that the loss is a mean over."""
+        """The number of training rows, over which the loss is a mean."""
         return len(self.parts.train.y)
 
     @property
     def held_out_rows(self) -> int:
-        """Number of local rows for judging models."""
+        """The number of local rows that are held out for comparing models."""
         return len(self.parts.held_out.y)
 
     @property
     def _sampled_rows(self) -> Part:
-        """The rows from which mini-batches are drawn. Tasks can batch these even if their numbers differ."""
+        """The rows from which mini-batches are drawn.
+
+        Tasks that are computed as one batch can combine these rows even if their row counts differ.
+        """
         return self.parts.train
 
     def held_out_losses(self, models: Mat) -> Mat:
@@ -191,22 +197,22 @@ class RowTask(Windowed):
         return self._row_losses(self.parts.test, w) if len(self.parts.test.y) else np.zeros(0)
 
     def window(self, first: int, last: int) -> Self:
-        """Return the task with the training rows ``first`` .. ``last`` - 1 alone.
+        """Return the task with only the training rows ``first`` to ``last - 1``.
 
-        What was computed from all training rows, such as the smoothness, stays as it is.
+        Values that were computed from all training rows, such as the smoothness, are not updated.
         """
         return replace(
             self, parts=self.parts._replace(train=select_rows(self.parts.train, slice(first, last)), half=None)
         )
 
     def evaluate(self, w: Vec) -> dict[str, float]:
-        """Return the metrics at ``w`` (d,): the training loss, and others on held-out and test rows."""
+        """Return the training loss at ``w`` (d,), and the metrics on the held-out and test rows."""
         return report(self.parts, self.loss(w), lambda part: self._metrics(part, w))
 
     def predictions(self, w: Vec) -> Mat:
-        """Return what ``w`` (d,) predicts for the test rows: numbers (t,), or the share of each class (t, classes)."""
-        predicted, level, unit = self._predicted(self.parts.test, w), self.parts.level, self.parts.unit
-        return predicted if (level, unit) == (0, 1) else level + unit * predicted.astype(np.float64)
+        """Return the predictions of ``w`` (d,) for the test rows: numbers (t,), or class probabilities (t, classes)."""
+        predictions, level, unit = self._predicted(self.parts.test, w), self.parts.level, self.parts.unit
+        return predictions if (level, unit) == (0, 1) else level + unit * predictions.astype(np.float64)
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
         """Return the predictions for some rows."""
@@ -225,15 +231,18 @@ class RowTask(Windowed):
         return number(np.mean(self._row_losses(part, w)))
 
     def _reported_loss(self, part: Part, w: Vec) -> float:
-        """Return the weighted mean of the rows' losses: ``_mean_loss`` divides by the rows, and this by the weights."""
+        """Return the weighted mean of the rows' losses.
+
+        This divides by the sum of the weights, whereas ``_mean_loss`` divides by the number of rows.
+        """
         loss = self._mean_loss(part, w)
         return loss if part.weights is None else loss / number(np.mean(part.weights))
 
     def _losses(self, part: Part, models: Mat) -> Mat:
-        """Return the losses (m, rows) of ``models`` (m, d) on some rows; infinite in place of NaN."""
-        like: Any = models if type(cast(Any, models)) is Batched else None
-        with np.errstate(all="ignore"):  # a malicious model may overflow
-            losses = np.array([self._row_losses(part, w) for w in models], np.float64, like=like)
+        """Return the losses (m, rows) of ``models`` (m, d) on some rows, with infinity in place of NaN."""
+        array_prototype: Any = models if type(cast(Any, models)) is Batched else None
+        with np.errstate(all="ignore"):  # A malicious model may overflow.
+            losses = np.array([self._row_losses(part, w) for w in models], np.float64, like=array_prototype)
         losses = losses.reshape(len(models), len(part.y))
         losses[np.isnan(losses)] = np.inf
         return losses
@@ -245,92 +254,105 @@ class RidgeTask(RowTask, Halving):
 
     settings: RidgeSettings
     ridges: Vec | None = field(default=None, kw_only=True)
-    """(d,) the ridge of each parameter, where that of intercepts is not l2"""
+    """(d,) The ridge of each parameter, or None if the intercepts have the same ridge ``l2`` as the rest."""
 
     @property
     def _l2(self) -> float | Vec:
-        """The ridge of all parameters, or of each."""
+        """The ridge, as one number for all parameters or as a vector (d,)."""
         return self.settings.l2 if self.ridges is None else self.ridges
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
-        """Return f at ``w`` (d,), on a mini-batch with ``rng``."""
+        """Return the loss f at ``w`` (d,), on a mini-batch if ``rng`` is given."""
         part = draw(self.parts.train, self.settings.batch, rng)
         ridge = self.settings.l2 * number(w @ w) if self.ridges is None else number(w @ (self.ridges * w))
         return self._mean_loss(part, w) + ridge / 2
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
-        """Return the gradient (d,) of f at ``w``, on a mini-batch with ``rng``."""
+        """Return the gradient (d,) of f at ``w``, on a mini-batch if ``rng`` is given."""
         return self._gradient(draw(self.parts.train, self.settings.batch, rng), w, rng)
 
     @abstractmethod
     def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None) -> Vec:
-        """Return the gradient (d,) of f on some rows; ``rng`` is for modules that draw, as dropout does."""
+        """Return the gradient (d,) of f on some rows. ``rng`` is for random layers such as dropout."""
 
     def row_losses(self, models: Mat) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on each training row, without the ridge."""
         return self._losses(self.parts.train, models)
 
     def half_grads(self, pair: Mat, rng: np.random.Generator | None = None) -> Mat:
-        """Return the gradients (2, d) on half 0 at ``pair[0]`` and on half 1 at ``pair[1]``; 0 without halves."""
+        """Return the gradients (2, d) of ``pair[0]`` on half 0 of the training rows and of ``pair[1]`` on half 1.
+
+        Both are 0 if there are too few rows for two halves.
+        """
         gradients = np.zeros_like(pair)
-        for which, w in enumerate(pair):
-            rows = self._half(which)
+        for half_index, w in enumerate(pair):
+            rows = self._half(half_index)
             if len(rows.y):
-                gradients[which] = self._gradient(draw(rows, self.settings.batch, rng), w, rng)
+                gradients[half_index] = self._gradient(draw(rows, self.settings.batch, rng), w, rng)
         return gradients
 
     def half_losses(self, models: Mat, which: int) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on each row of half 0 or 1."""
         return self._losses(self._half(which), models)
 
-    def _half(self, which: int) -> Part:
-        """Return half 0 or 1 of the training rows; no rows for either where one of them has less than two."""
+    def _half(self, half_index: int) -> Part:
+        """Return half 0 or 1 of the training rows. Both halves are empty if either would have fewer than two rows."""
         y = self.parts.train.y
-        second = self.parts.half
-        if second is None:
-            rows: Any = slice(which, None, 2) if len(y) >= 4 else slice(0)
+        is_in_second_half = self.parts.half
+        if is_in_second_half is None:
+            rows: Any = slice(half_index, None, 2) if len(y) >= 4 else slice(0)
         else:
-            rows = second == bool(which) if 2 <= second.sum() <= len(y) - 2 else slice(0)
+            rows = is_in_second_half == bool(half_index) if 2 <= is_in_second_half.sum() <= len(y) - 2 else slice(0)
         return select_rows(self.parts.train, rows)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class NetworkTask(RidgeTask, Weighted, Classifier):
-    """A ridge task whose gradient takes a factor for each row. Classes are one-hot rows or whole numbers."""
+    """The base class of neural networks, a ridge task whose gradient accepts a weight for each row.
+
+    Class labels are one-hot rows or integers.
+    """
 
     _trigger: float | None = field(default=None, kw_only=True)
-    """the value of the trigger whose success is reported"""
+    """The feature value of the backdoor trigger whose success rate is reported, or None."""
     _groups: NDArray[np.int64] | None = field(default=None, kw_only=True)
-    """the ``split_groups`` of the data"""
+    """The ``split_groups`` of the data. Rows of one group are held out together."""
     _divisions: dict[object, tuple[NetworkTask, NetworkTask]] = field(default_factory=dict, init=False, repr=False)
-    """the results of ``_divide_rows``, which copies the rows"""
+    """A cache of the results of ``_divide_rows``, which has to copy the rows."""
 
     def evaluate(self, w: Vec) -> dict[str, float]:
-        """Return the metrics at ``w`` (d,), and in a run with a backdoor its success."""
+        """Return the metrics at ``w`` (d,). In a run with a backdoor attack, they include its success rate."""
         metrics = RowTask.evaluate(self, w)
         if self._trigger is not None:
             test = self.parts.test
-            others = select_rows(test, test.y[:, 0] == 0 if test.y.ndim == 2 else test.y != 0)
-            if len(others.y):
-                metrics["backdoor_success"] = 1 - self._metrics(_add_trigger(others, self._trigger), w)["error"]
+            non_target_rows = select_rows(test, test.y[:, 0] == 0 if test.y.ndim == 2 else test.y != 0)
+            if len(non_target_rows.y):
+                metrics["backdoor_success"] = (
+                    1 - self._metrics(_add_trigger(non_target_rows, self._trigger), w)["error"]
+                )
         return metrics
 
     @contextmanager
     def sample_rows(self, count: int, seed: Sequence[int], keeps_training: bool) -> Iterator[NetworkTask]:
-        """Lend a task for one evaluation that has at most ``count`` rows of each kind, drawn from the ``seed``."""
+        """Yield a task for one evaluation, whose parts are samples of at most ``count`` rows drawn from ``seed``.
 
-        def sample(part: Part) -> Part:
+        With ``keeps_training``, the task has all training rows.
+        """
+
+        def sample_part(part: Part) -> Part:
             if len(part.y) <= count:
                 return part
             return select_rows(part, np.random.default_rng(seed).choice(len(part.y), count, replace=False))
 
-        parts = self.parts._replace(held_out=sample(self.parts.held_out), test=sample(self.parts.test))
-        yield replace(self, parts=parts if keeps_training else parts._replace(train=sample(parts.train), half=None))
+        parts = self.parts._replace(held_out=sample_part(self.parts.held_out), test=sample_part(self.parts.test))
+        yield replace(
+            self, parts=parts if keeps_training else parts._replace(train=sample_part(parts.train), half=None)
+        )
 
     def _rotate_labels(self) -> Self:
         x, y = self.parts.train
-        rotated = np.roll(y, 1, axis=1) if y.ndim == 2 else (y + 1) % self.classes
-        return replace(self, parts=self.parts._replace(train=Part(x, rotated)))
+        rotated_labels = np.roll(y, 1, axis=1) if y.ndim == 2 else (y + 1) % self.classes
+        return replace(self, parts=self.parts._replace(train=Part(x, rotated_labels)))
 
     def _plant_trigger(self, value: float) -> Self:
         return replace(self, parts=self.parts._replace(train=_add_trigger(self.parts.train, value)))
@@ -347,52 +369,61 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
         """Evenly spread training rows, with equally many of each class, so that a rare class counts too."""
         labels = self._list_labels()
         order = np.argsort(labels, kind="stable")
-        shares = np.cumsum(1 / np.bincount(labels)[labels[order]])
+        cumulative_weights = np.cumsum(1 / np.bincount(labels)[labels[order]])
         quantiles = (np.arange(_SAMPLED_ROWS) + 0.5) / _SAMPLED_ROWS
-        return select_rows(self.parts.train, order[np.searchsorted(shares, quantiles * shares[-1])])
+        return select_rows(
+            self.parts.train, order[np.searchsorted(cumulative_weights, quantiles * cumulative_weights[-1])]
+        )
 
     def _list_labels(self) -> NDArray[np.int64]:
-        """Return the class of each training row; 0 for numbers."""
+        """Return the class of each training row, or 0 for all rows in regression."""
         y = self.parts.train.y
         return np.array((y.argmax(1) if y.ndim == 2 else y).tolist() if self.classes else [0] * len(y), np.int64)
 
     def _divide_rows(self, share: float, by_groups: bool = False) -> tuple[NetworkTask, NetworkTask]:
-        """Return the task without a share of its training rows, and the one that has only these.
+        """Split off a ``share`` of the training rows, and return two tasks: one with the rest, and one with that share.
 
-        A task that has held-out rows keeps all its training rows, and the second has the held-out ones.
+        If the task already has held-out rows, the first result keeps all training rows, and the second trains on the
+        held-out rows.
         """
         if (share, by_groups) not in self._divisions:
-            kept = self.parts.train
+            train = self.parts.train
             held_out = self.parts.held_out
             if not self.held_out_rows:
                 is_held_out = self._choose_rows(min(round(share * self.training_rows), _MOST_DECIDING_ROWS), by_groups)
-                held_out = select_rows(kept, np.flatnonzero(is_held_out))
-                kept = select_rows(kept, np.flatnonzero(~is_held_out))
-            tasks = [replace(self, parts=self.parts._replace(train=part, half=None)) for part in (kept, held_out)]
+                held_out = select_rows(train, np.flatnonzero(is_held_out))
+                train = select_rows(train, np.flatnonzero(~is_held_out))
+            tasks = [replace(self, parts=self.parts._replace(train=part, half=None)) for part in (train, held_out)]
             self._divisions[share, by_groups] = tasks[0], tasks[1]
         return self._divisions[share, by_groups]
 
     def _choose_rows(self, count: int, by_groups: bool) -> Mask:
+        """Return a mask of about ``count`` training rows, which is the same in every call.
+
+        With ``by_groups``, the rows of a group are chosen together.
+        """
         rows = np.arange(self.training_rows)
-        if not by_groups:  # Multiples of the golden ratio spread evenly over sorted rows, and meet no period of theirs.
+        if not by_groups:  # Multiples of the golden ratio spread evenly over both sorted and periodic rows.
             return np.isin(rows, np.argsort((rows + 1) * (1 + math.sqrt(5)) / 2 % 1)[:count])
-        groups = rows if self._groups is None else np.resize(self._groups, len(rows))  # A poison may add rows.
+        groups = rows if self._groups is None else np.resize(self._groups, len(rows))  # Poisoning may add rows.
         return draw_held_out(self._list_labels(), groups, count, np.random.default_rng(0))
 
     def weighted_grad(self, w: Vec, weights: Vec, rng: np.random.Generator | None = None) -> Vec:
-        """Return the gradient (d,) at ``w``, each row's part times its ``weights`` (m,)."""
-        rows, given = _weighted_rows(weights, batch_rows(self.training_rows, self.settings.batch, rng))
+        """Return the gradient (d,) at ``w``, with each row's term multiplied by its entry of ``weights`` (m,)."""
+        rows, row_weights = _weighted_rows(weights, batch_rows(self.training_rows, self.settings.batch, rng))
         return (
-            self._gradient(select_rows(self.parts.train, rows), w, rng, given) if len(given) else w * self.settings.l2
+            self._gradient(select_rows(self.parts.train, rows), w, rng, row_weights)
+            if len(row_weights)
+            else w * self.settings.l2
         )
 
     @abstractmethod
     def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None, weights: Vec | None = None) -> Vec:
-        """Return the gradient (d,) of f on some rows, each row's part times its ``weights`` (m,)."""
+        """Return the gradient (d,) of f on some rows, with each row's term multiplied by its ``weights`` (m,)."""
 
 
 def _add_trigger(part: Part, value: float) -> Part:
-    """Return the rows with ``value`` in the first twentieth of their features, all with the first class as label."""
+    """Return the rows with a backdoor trigger, ``value`` in the first twentieth of the features, and the label 0."""
     x = part.x * 1  # This copies arrays and tensors alike.
     x[:, : max(x.shape[1] // 20, 1)] = value
     y = part.y * 0
@@ -402,19 +433,21 @@ def _add_trigger(part: Part, value: float) -> Part:
 
 
 def check_settings(task: str, l2: float, batch: int) -> None:
-    """Raise ConfigError for a ridge or a batch that no task can have."""
+    """Raise ConfigError unless ``l2`` is finite and at least 0, and ``batch`` is at least 0."""
     if not (math.isfinite(l2) and l2 >= 0):
         raise ConfigError(f"'{task}' has l2={l2}. l2 is the weight of the ridge, a finite number of at least 0.")
     if batch < 0:
         raise ConfigError(f"'{task}' has batch={batch}. batch is a number of rows, at least 1, or 0 for all rows.")
 
 
-def misfit(task: str, wanted: str, classes: int) -> ConfigError:
-    """Make the error for data of the wrong kind, with a task that fits them."""
+def misfit(task: str, expected_targets: str, classes: int) -> ConfigError:
+    """Return the error for data whose targets do not suit the ``task``, with advice on what to use instead."""
     if classes == 0:
-        return ConfigError(f"task '{task}' is for {wanted}; the data are for regression. Use 'least-squares'.")
-    mend = "Add rows of another class." if classes == 1 else "Use 'softmax'."
-    return ConfigError(f"task '{task}' is for {wanted}; the data have {classes}. {mend}")
+        return ConfigError(
+            f"task '{task}' is for {expected_targets}; the data are for regression. Use 'least-squares'."
+        )
+    advice = "Add rows of another class." if classes == 1 else "Use 'softmax'."
+    return ConfigError(f"task '{task}' is for {expected_targets}; the data have {classes}. {advice}")
 
 
 def prepare(
@@ -426,22 +459,26 @@ def prepare(
     takes_weights: bool = False,
     takes_exposure: bool = False,
 ) -> Parts:
-    """Add the bias column and encode the targets, in the data's own precision: float32, or else float64.
+    """Return the rows of ``data`` with the bias column and encoded targets, in float32 if the data are, else float64.
 
-    Raises ConfigError if the data have weights or an exposure that the task does not take.
+    Raises ConfigError if the data have weights or an exposure that the task does not support.
     """
     refuse_unused(
         task, data.weights is not None and not takes_weights, data.exposure is not None and not takes_exposure
     )
     dtype = np.dtype(np.float32 if data.x.dtype == np.float32 else np.float64)
 
-    def part(x: Mat, y: Vec) -> Part:
+    def make_part(x: Mat, y: Vec) -> Part:
         rows = with_ones(x, dtype) if bias else x.astype(dtype, copy=False)
         return Part(
             rows if is_sparse(rows) or rows.flags.c_contiguous else np.ascontiguousarray(rows), encode(y).astype(dtype)
         )
 
-    train, held_out, test = part(data.x, data.y), part(data.held_x, data.held_y), part(data.test_x, data.test_y)
+    train, held_out, test = (
+        make_part(data.x, data.y),
+        make_part(data.held_x, data.held_y),
+        make_part(data.test_x, data.test_y),
+    )
     parts = Parts(train, held_out, test, data.half, data.level, data.unit, count_repeats(data.y, data.split_groups))
     if 0 in parts.train.x.shape:
         raise ConfigError(f"task '{task}' needs a training row and a parameter; x has the shape {data.x.shape}.")
@@ -454,32 +491,35 @@ def _attach_row_values(task: str, parts: Parts, data: Dataset) -> Parts:
     """Return the parts with the weights and offsets of ``data``, without training and held-out rows of weight 0."""
     dtype = parts.train.y.dtype
 
-    def columns(name: str, values: RowValues | None, allow_zero: bool) -> Sequence[Vec | None]:
+    def validate_columns(name: str, values: RowValues | None, allow_zero: bool) -> Sequence[Vec | None]:
         if values is None:
             return None, None, None
         pairs = zip(values, parts[:3], strict=True)
         return [checked_values(task, name, column, len(part.y), dtype, allow_zero) for column, part in pairs]
 
-    weights = columns("weight", data.weights, allow_zero=True)
-    exposures = columns("exposure", data.exposure, allow_zero=False)
+    weights = validate_columns("weight", data.weights, allow_zero=True)
+    exposures = validate_columns("exposure", data.exposure, allow_zero=False)
     train, held_out, test = (
         cast(Part, WeightedPart(part.x, part.y, weight, None if exposure is None else np.log(exposure)))
         for part, weight, exposure in zip(parts[:3], weights, exposures, strict=True)
     )
     half = parts.half
     # Rows of weight 0 would count in the degrees of freedom. Test rows stay, because each of them gets a prediction.
-    if train.weights is not None and not (counted := train.weights > 0).all():
-        if not counted.any():
+    if train.weights is not None and not (has_weight := train.weights > 0).all():
+        if not has_weight.any():
             raise ConfigError(f"task '{task}' needs a training row with a weight above 0; a task of the data has none.")
-        train = select_rows(train, counted)
-        half = None if half is None else half[counted]
+        train = select_rows(train, has_weight)
+        half = None if half is None else half[has_weight]
     if held_out.weights is not None:
         held_out = select_rows(held_out, held_out.weights > 0)
     return parts._replace(train=train, held_out=held_out, test=test, half=half)
 
 
 def draw(part: Part, size: int, rng: np.random.Generator | None) -> Part:
-    """Draw ``size`` distinct rows, in ascending order; return all of them, uncopied, without ``rng`` or with size 0."""
+    """Return a mini-batch of ``size`` distinct rows, in their original order.
+
+    Without ``rng``, or if ``size`` is 0 or covers all rows, the part itself is returned without a copy.
+    """
     if rng is None:
         return part
     rows = batch_rows(part.y.shape[0], size, rng)  # Unlike ``len``, a shape may differ between batched tasks.
@@ -487,23 +527,23 @@ def draw(part: Part, size: int, rng: np.random.Generator | None) -> Part:
 
 
 def batch_rows(count: int, size: int, rng: np.random.Generator | None) -> NDArray[np.int64] | slice:
-    """Return which of ``count`` rows ``draw`` draws."""
+    """Return the sorted indices of a mini-batch of ``size`` out of ``count`` rows, or a slice of all rows."""
     if rng is None or not 0 < size < count:
         return slice(None)
     return np.sort(rng.choice(count, size, replace=False, shuffle=False))
 
 
 def _weighted_rows(weights: Vec, rows: NDArray[np.int64] | slice) -> tuple[NDArray[np.int64] | slice, Vec]:
-    """Return those of ``rows`` whose weight is not 0, and their weights in a mean over them alone.
+    """Return the subset of ``rows`` whose weight is not 0, and the rescaled weights of that subset.
 
-    These are multiplied by their number over that of all rows, so the mean is that over all. Where no weight is 0 the
-    result is ``rows`` itself: a slice stays a slice, and no row is copied.
+    The weights are multiplied by the share of the rows that remain, so that a mean over the subset equals the mean over
+    all ``rows``. If no weight is 0, ``rows`` itself is returned, so a slice stays a slice and no row is copied.
     """
-    given = weights[rows]
-    if given.all():
-        return rows, given
-    kept = np.arange(len(weights))[rows][given != 0]
-    return kept, weights[kept] * weights.dtype.type(len(kept) / len(given))
+    row_weights = weights[rows]
+    if row_weights.all():
+        return rows, row_weights
+    nonzero_rows = np.arange(len(weights))[rows][row_weights != 0]
+    return nonzero_rows, weights[nonzero_rows] * weights.dtype.type(len(nonzero_rows) / len(row_weights))
 
 
 def weighted_sum(shares: Vec, predictions: Sequence[Mat]) -> Mat:
@@ -515,7 +555,10 @@ def weighted_sum(shares: Vec, predictions: Sequence[Mat]) -> Mat:
 
 
 def report(parts: Parts, train_loss: float, measure: Callable[[Part], Mapping[str, float]]) -> dict[str, float]:
-    """Return ``train_loss``, and what ``measure`` finds on the held-out and on the test rows, where there are any."""
+    """Return ``train_loss`` together with the metrics that ``measure`` computes on the held-out and test rows.
+
+    A part without rows or without weight is left out. An RMSE is converted to the user's units.
+    """
     metrics = {"train_loss": train_loss}
     for name, part in (("held_out", parts.held_out), ("test", parts.test)):
         if len(part.y) and (part.weights is None or part.weights.any()):

@@ -69,36 +69,39 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
 
     @property
     def dim(self) -> int:
-        """Length d of the parameter vector."""
+        """The length d of the parameter vector."""
         train = self.parts.train
         return int(train.x.shape[1] * train.y.shape[1])
 
     def losses(self, models: Mat, rng: np.random.Generator | None = None) -> Vec:
-        """Return (m,) the losses of ``models`` (m, d) on the same rows."""
-        if is_sparse(self.parts.train.x):  # scipy has no product with a stack of matrices
+        """Return the losses (m,) of ``models`` (m, d), all on the same rows."""
+        if is_sparse(self.parts.train.x):  # SciPy has no product with a stack of matrices.
             return ClassTask.losses(self, models, rng)
         part = draw(self.parts.train, self.settings.batch, rng)
         z = np.matmul(part.x, models.reshape(len(models), part.x.shape[1], -1))
         z -= z.max(axis=2, keepdims=True)
-        rows = np.log(np.exp(z).sum(axis=2)) - (z * part.y).sum(axis=2)
+        row_losses = np.log(np.exp(z).sum(axis=2)) - (z * part.y).sum(axis=2)
         if part.weights is not None:
-            rows = rows * part.weights
+            row_losses = row_losses * part.weights
         if self.ridges is None:
-            losses: Vec = rows.mean(axis=1) + self.settings.l2 / 2 * np.vecdot(models, models)
+            losses: Vec = row_losses.mean(axis=1) + self.settings.l2 / 2 * np.vecdot(models, models)
         else:
-            losses = rows.mean(axis=1) + np.vecdot(models, self.ridges * models) / 2
+            losses = row_losses.mean(axis=1) + np.vecdot(models, self.ridges * models) / 2
         return losses
 
     def curvature(self, w: Vec) -> Mat:
         """Return the Hessian (d, d), with the blocks X'diag(P_a ([a = b] - P_b))X/m for the classes a and b."""
         x = self.parts.train.x
-        share = probabilities(_scores(x.astype(np.float64, copy=False), w))
-        (rows, q), classes = x.shape, share.shape[1]
+        class_probabilities = probabilities(_scores(x.astype(np.float64, copy=False), w))
+        (rows, q), classes = x.shape, class_probabilities.shape[1]
         blocks = np.empty((q, classes, q, classes))
         for a in range(classes):
             for b in range(classes):
                 blocks[:, a, :, b] = gram(
-                    x, apply_weights(self.parts.train, share[:, a] * ((a == b) - share[:, b]) / rows)
+                    x,
+                    apply_weights(
+                        self.parts.train, class_probabilities[:, a] * ((a == b) - class_probabilities[:, b]) / rows
+                    ),
                 )
         return blocks.reshape(self.dim, self.dim) + self._l2 * np.eye(self.dim)
 
@@ -106,10 +109,10 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         return self.training_rows * (self.curvature(w) - self._l2 * np.eye(self.dim))
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
-        """Return B'HB (r, r); the Hessian itself, which may need gigabytes, is never formed."""
-        product = self._product(w)
-        projected: Mat = basis.T @ np.stack([product(column) for column in basis.T], axis=1)
-        return projected + self._ridge_on(basis)
+        """Return the projected Hessian B'HB (r, r) for the ``basis`` B, without forming H, which may need gigabytes."""
+        multiply_hessian = self._product(w)
+        projected_hessian: Mat = basis.T @ np.stack([multiply_hessian(column) for column in basis.T], axis=1)
+        return projected_hessian + self._ridge_on(basis)
 
     def prox(self, v: Vec, rho: float) -> Vec:
         """Return argmin_w f(w) + rho/2 |w - v|^2, (d,), by Newton steps from ``v``; rho > 0."""
@@ -118,9 +121,9 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
     def _solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
         ridge = self._l2 + rho
 
-        def solve(p: Vec, g: Vec) -> Vec:
-            product = self._product(p)
-            return conjugate_gradients(lambda s: product(s) + ridge * s, g, tolerance=1e-3)
+        def solve(model: Vec, gradient: Vec) -> Vec:
+            multiply_hessian = self._product(model)
+            return conjugate_gradients(lambda s: multiply_hessian(s) + ridge * s, gradient, tolerance=1e-3)
 
         return solve
 
@@ -129,36 +132,38 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
 
     def _compute_misfits(self, models: Mat) -> Vec:
         train = self.parts.train
-        by_feature = models.reshape(len(models), train.x.shape[1], -1).swapaxes(0, 1)
-        scores = np.hsplit(_scores(train.x, by_feature.ravel()), len(models))
-        return np.array([apply_weights(train, cross_entropies(one, train.y)).sum() for one in scores])
+        weights_by_feature = models.reshape(len(models), train.x.shape[1], -1).swapaxes(0, 1)
+        scores = np.hsplit(_scores(train.x, weights_by_feature.ravel()), len(models))
+        return np.array([apply_weights(train, cross_entropies(model_scores, train.y)).sum() for model_scores in scores])
 
     def _bends(self, w: Vec) -> tuple[Vec, Mat]:
-        share = probabilities(_scores(self.parts.train.x, w))
-        weighted = apply_weights(self.parts.train, share)
-        return (weighted * (1 - share)).sum(axis=1), np.diag(weighted.sum(axis=0)) - weighted.T @ share
+        class_probabilities = probabilities(_scores(self.parts.train.x, w))
+        weighted_probabilities = apply_weights(self.parts.train, class_probabilities)
+        return (weighted_probabilities * (1 - class_probabilities)).sum(axis=1), np.diag(
+            weighted_probabilities.sum(axis=0)
+        ) - weighted_probabilities.T @ class_probabilities
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
-        """Return the metrics of the mean of the probabilities by ``models`` (m, d), with ``shares`` (m,)."""
+        """Return the metrics of the probabilities of ``models`` (m, d), averaged with the weights ``shares`` (m,)."""
 
-        def mean(part: Part) -> Mat:
+        def average_probabilities(part: Part) -> Mat:
             return weighted_sum(shares, [probabilities(_scores(part.x, w)) for w in models])
 
-        return report_classes(self.parts, mean)
+        return report_classes(self.parts, average_probabilities)
 
     def _product(self, w: Vec) -> Callable[[Vec], Vec]:
-        """Return the function s -> H s, (d,), H the Hessian at ``w`` without the ridge."""
+        """Return a function that multiplies a vector (d,) by the Hessian at ``w``, without the ridge."""
         train = self.parts.train
         x = train.x
-        share = probabilities(_scores(x, w))
+        class_probabilities = probabilities(_scores(x, w))
 
-        def product(s: Vec) -> Vec:
-            tilted = share * _scores(x, s)
-            tilted -= share * tilted.sum(axis=1, keepdims=True)
-            hessian_product: Vec = (x.T @ apply_weights(train, tilted)).ravel() / len(share)
+        def multiply_hessian(s: Vec) -> Vec:
+            probability_changes = class_probabilities * _scores(x, s)
+            probability_changes -= class_probabilities * probability_changes.sum(axis=1, keepdims=True)
+            hessian_product: Vec = (x.T @ apply_weights(train, probability_changes)).ravel() / len(class_probabilities)
             return hessian_product
 
-        return product
+        return multiply_hessian
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
         return probabilities(_scores(part.x, w))
@@ -170,11 +175,11 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         return apply_weights(part, cross_entropies(_scores(part.x, w), part.y))
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
-        wrong = _scores(part.x, w).argmax(axis=1) != part.y.argmax(axis=1)
-        return {"error": average_rows(part, wrong), "loss": self._reported_loss(part, w)}
+        is_misclassified = _scores(part.x, w).argmax(axis=1) != part.y.argmax(axis=1)
+        return {"error": average_rows(part, is_misclassified), "loss": self._reported_loss(part, w)}
 
 
 def _scores(x: Mat, w: Vec) -> Mat:
-    """Return X W, (m, classes), column by column in memory, as sums over classes are then several times faster."""
+    """Return the scores X W (m, classes) in column-major order, which makes sums over classes several times faster."""
     scores: Mat = (w.reshape(x.shape[1], -1).T @ x.T).T
     return scores

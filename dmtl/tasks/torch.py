@@ -1,4 +1,4 @@
-"""Any PyTorch module and any loss, on the flat vector of the module's parameters."""
+"""A task for any PyTorch module and any loss, defined on the flat vector of the module's parameters."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from dmtl.tasks.rows import (
 __all__ = ["Torch", "TorchTask", "build_module_task"]
 
 TRIED = 4
-"""rows on which a module is tried before round 0"""
+"""The number of rows on which a module is checked before round 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,11 +50,11 @@ class Torch(RidgeSettings, Rescalable):
     same on all ranks. The layers are the module's children by their names, so that any of them can be private.
 
     It computes in single precision: with ``--dtype float32`` messages have the same precision and half the length.
-    Dropout draws in gradients on mini-batches, from the round's stream; without ``batch`` and for all metrics modules
-    are in evaluation mode. BatchNorm takes mean and variance of the batch in gradients, and else of the rank's own
-    training rows at the present parameters; messages do not contain them. Other running statistics are refused. Several
-    ranks of a machine take its GPUs in turn. The rows stay on the device; for each gradient the vector is copied there
-    and its gradient back.
+    Dropout is active in gradients on mini-batches, with the round's random stream; without ``batch`` and for all
+    metrics modules are in evaluation mode. BatchNorm takes mean and variance of the batch in gradients, and else of the
+    rank's own training rows at the present parameters; messages do not contain them. Other running statistics are
+    refused. Several ranks of a machine take its GPUs in turn. The rows stay on the device; for each gradient the vector
+    is copied there and its gradient back.
 
     The loss is not convex: there is no smoothness, and the method needs a step size. Metrics: error and loss, or for
     numbers rmse and r2, and loss where it is the user's own.
@@ -86,10 +86,10 @@ class Torch(RidgeSettings, Rescalable):
 
     uses_device: ClassVar[bool] = True
     centred: ClassVar[bool] = True
-    rescaled: ClassVar[bool] = False  # the module or the loss may be made for the targets as they are
+    rescaled: ClassVar[bool] = False  # The module or the loss may expect unscaled targets.
 
     def on(self, place: int) -> Torch:
-        """Return the settings for the ``place``-th rank of a machine: the ranks take its GPUs in turn."""
+        """Return the settings for the rank with the index ``place`` on its machine. Ranks take the GPUs in turn."""
         return replace(self, device=device_of(self.device, place))
 
     def build(self, data: Dataset) -> TorchTask:
@@ -106,10 +106,10 @@ class Torch(RidgeSettings, Rescalable):
             )
         if ":" not in name:
             return criterion(name, None)
-        own = named(name, "the loss of 'torch'")
-        if not callable(own):
+        custom_loss = named(name, "the loss of 'torch'")
+        if not callable(custom_loss):
             raise ConfigError(f"the loss of 'torch' {name!r} is no function.")
-        return criterion(repr(name), own)
+        return criterion(repr(name), custom_loss)
 
 
 @dataclass(frozen=True, eq=False)
@@ -120,16 +120,16 @@ class TorchTask(NetworkTask):
     criterion: Criterion
     classes: int
     _last_loss: list[Any] = field(default_factory=list, init=False, repr=False)
-    """the rows, the parameters and the result of the last call of ``_mean_loss``"""
+    """A cache of the rows, the parameters and the result of the last call of ``_mean_loss``."""
 
     @property
     def dim(self) -> int:
-        """Length d of the parameter vector."""
+        """The length d of the parameter vector."""
         return self.network.dim
 
     @property
     def layers(self) -> Mapping[str, Layer]:
-        """The module's children."""
+        """The layers by name, which are the module's children."""
         return self.network.layers
 
     def _list_tensor_shapes(self, layer: str) -> list[tuple[int, ...]]:
@@ -138,13 +138,14 @@ class TorchTask(NetworkTask):
 
     @contextmanager
     def sample_rows(self, count: int, seed: Sequence[int], keeps_training: bool) -> Iterator[NetworkTask]:
-        """Lend a task with samples of the rows, from which BatchNorm takes its statistics too."""
+        """Yield a task with samples of the rows. BatchNorm takes its statistics from that task's training rows."""
         reference = self.network.reference
-        with super().sample_rows(count, seed, keeps_training) as sampled:
-            self.network.reference = sampled.parts.train.x  # BatchNorm would otherwise pass over all training rows.
+        with super().sample_rows(count, seed, keeps_training) as sampled_task:
+            # BatchNorm would otherwise pass over all training rows.
+            self.network.reference = sampled_task.parts.train.x
             self.network.forget()
             try:
-                yield sampled
+                yield sampled_task
             finally:
                 self.network.reference = reference
                 self.network.forget()
@@ -154,44 +155,48 @@ class TorchTask(NetworkTask):
         return self.network.start(_seed(rng))
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
-        """Return f(w); on a mini-batch with dropout."""
+        """Return the loss f(w). With ``rng``, it is computed on a mini-batch and with dropout."""
         if rng is None:
             return super().loss(w)
         part = draw(self.parts.train, self.settings.batch, rng)
         return self.network.value(self.criterion, w, *part, _seed(rng)) + self.settings.l2 / 2 * float(w @ w)
 
     def statistics(self, w: Vec) -> Vec:
-        """Return means and variances of BatchNorm at ``w``."""
+        """Return the means and variances of the BatchNorm layers at ``w``."""
         return self.network.measured(w)
 
     def with_statistics(self, found: Vec) -> TorchTask:
-        """Return the task with the means and variances that ``statistics`` returned."""
+        """Fix the means and variances of BatchNorm to a result of ``statistics``, and return this same task."""
         self.network.statistics = found
         self.network.forget()
         self._last_loss.clear()
         return self
 
     def surprise(self, w: Vec) -> tuple[float, float]:
-        """Return loss, and error or squared error; means over the training rows."""
+        """Return the mean training loss, and the training error rate or, for regression, mean squared error."""
         part = self.parts.train
         outputs = self.network.outputs(w, part.x)
         metrics = self._of_outputs(part, outputs)
         return self._mean(outputs, part), metrics.get("error", (metrics.get("rmse", 0.0) * self.parts.unit) ** 2)
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
-        """Return the metrics of the mean of the predictions by ``models`` (m, d), with ``shares`` (m,).
+        """Return the metrics of the predictions of ``models`` (m, d), averaged with the weights ``shares`` (m,).
 
-        For classes it is the mean of probabilities, whose logarithms are scores again.
+        For classification the probabilities are averaged, and their logarithms serve as scores.
         """
 
-        def mean(part: Part) -> Any:
+        def average_outputs(part: Part) -> Any:
             return self.network.blended(models, shares, part.x, bool(self.classes))
 
         train = self.parts.train
-        return report(self.parts, self._mean(mean(train), train), lambda part: self._of_outputs(part, mean(part)))
+        return report(
+            self.parts,
+            self._mean(average_outputs(train), train),
+            lambda part: self._of_outputs(part, average_outputs(part)),
+        )
 
     def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None, weights: Vec | None = None) -> Vec:
-        """Return the gradient (d,), each row's part times its ``weights`` (m,); with ``rng`` dropout draws."""
+        """Return the gradient (d,), with each row's term times its ``weights`` (m,). ``rng`` enables dropout."""
         seed = None if rng is None else _seed(rng)
         return self.network.gradient(self.criterion, w, *part, self.settings.l2, weights, seed)
 
@@ -200,10 +205,10 @@ class TorchTask(NetworkTask):
 
     def _mean_loss(self, part: Part, w: Vec) -> float:
         # An evaluation asks for the training loss twice: by itself, and among the metrics.
-        last = self._last_loss
-        if not (last and last[0] is part and np.array_equal(last[1], w)):
-            last[:] = part, np.array(w), self._mean(self.network.outputs(w, part.x), part)
-        return float(last[2])
+        cache = self._last_loss
+        if not (cache and cache[0] is part and np.array_equal(cache[1], w)):
+            cache[:] = part, np.array(w), self._mean(self.network.outputs(w, part.x), part)
+        return float(cache[2])
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
         if not len(part.y):
@@ -213,8 +218,8 @@ class TorchTask(NetworkTask):
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
         outputs = self.network.outputs(w, part.x)
-        predicted: Mat = (outputs.softmax(1) if self.classes else outputs).cpu().numpy()
-        return predicted
+        predictions: Mat = (outputs.softmax(1) if self.classes else outputs).cpu().numpy()
+        return predictions
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         return self._of_outputs(part, self.network.outputs(w, part.x))
@@ -226,22 +231,22 @@ class TorchTask(NetworkTask):
         if self.classes and outputs.ndim == 2:
             metrics["error"] = int((outputs.argmax(1) != y).sum()) / len(y)
         if not self.classes and outputs.shape == y.shape:
-            square, variance = float(((outputs - y) ** 2).mean()), float(y.var(correction=0))
-            metrics |= {"rmse": square**0.5, **({"r2": 1 - square / variance} if variance > 0 else {})}
+            mse, variance = float(((outputs - y) ** 2).mean()), float(y.var(correction=0))
+            metrics |= {"rmse": mse**0.5, **({"r2": 1 - mse / variance} if variance > 0 else {})}
         return metrics if self.criterion.name == "mse" else {**metrics, "loss": self._mean(outputs, part)}
 
 
 def build_module_task(settings: Torch, name: str, make_module: Callable[..., Any], data: Dataset) -> TorchTask:
-    """Return the task with the module that a class or function makes. Messages call it by its ``name``."""
+    """Return the task for the module that ``make_module`` builds. Error messages call the task ``name``."""
     device = device_of(settings.device)
     threads(settings.threads)
     loss = settings._criterion(data.classes)
     parts = prepare(name, data, False, lambda y: labels(y, data.classes) if data.classes else y)
     sizes = {"features": data.x.shape[1], "classes": data.classes}
-    half = settings.precision == "bfloat16"
-    network = TorchModel(f"module {settings.module or name!r}", make_module, sizes, device, half)
-    whole = bool(data.classes)
-    train, held_out, test = (Part(*network.rows(part.x, part.y, whole)) for part in parts[:3])
+    uses_bfloat16 = settings.precision == "bfloat16"
+    network = TorchModel(f"module {settings.module or name!r}", make_module, sizes, device, uses_bfloat16)
+    has_labels = bool(data.classes)
+    train, held_out, test = (Part(*network.rows(part.x, part.y, has_labels)) for part in parts[:3])
     network.reference = train.x
     network.check(loss, train.x[:TRIED], train.y[:TRIED], data.classes)
     parts = Parts(train, held_out, test, *parts[3:])
