@@ -1,1 +1,1 @@
-"""Bytes that travel beyond a rank's neighbours: their seal, their form in a message, and their store."""
+"""The authentication, encoding and storage of data that ranks relay beyond their neighbours."""

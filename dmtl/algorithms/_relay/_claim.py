@@ -1,4 +1,4 @@
-"""The guarantee of the methods that learn a prior from all tasks, and check it against a rank's own rows."""
+"""The guarantee of the methods that learn a prior from all tasks and check that prior against a rank's own rows."""
 
 from __future__ import annotations
 

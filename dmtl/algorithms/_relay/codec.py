@@ -1,6 +1,6 @@
-"""Letters in messages, which are arrays of floating-point numbers.
+"""The encoding of letters (signed payloads; see ``seal``) in messages, which are arrays of floating-point numbers.
 
-A letter is written as whole numbers of three or six bytes, which single and double precision hold exactly:
+A letter is written as words. These are integers of three or six bytes, which single and double precision hold exactly:
 
     origin + 1, pass, hash of the content | content: payload, origin, pass, nonce | signature
 """
@@ -23,21 +23,21 @@ __all__ = ["Envelope", "LetterCodec", "R"]
 
 @dataclass(frozen=True, eq=False)
 class Envelope:
-    """The base class of records. A record is an authentic letter, with what a method reads in its payload."""
+    """The base class of records. A record is an authentic letter together with its decoded payload."""
 
     origin: int
     pass_number: int
     header: bytes
     """The first numbers of ``words`` as bytes, which identify the record."""
     words: Vec
-    """The record as it is sent."""
+    """The encoded record, as it is sent."""
 
 
 R = TypeVar("R", bound=Envelope)
 
 
 class LetterCodec(ABC, Generic[R]):
-    """Writes letters into messages, and reads and checks them. A record is checked once in a process."""
+    """Writes letters into messages, and reads and verifies them. A process verifies each record only once."""
 
     def __init__(self, seals: Seals, payload_bytes: int, dtype: DTypeLike) -> None:
         self.seals = seals
@@ -55,7 +55,7 @@ class LetterCodec(ABC, Generic[R]):
         """Return the record of a letter, whose payload may be any bytes of the right length."""
 
     def write(self, letter: Letter) -> R:
-        """Return the record of a letter."""
+        """Encode a letter, and return its record."""
         parts = (
             [letter.origin + 1, letter.pass_number],
             self._encode(letter.digest()),
@@ -66,7 +66,7 @@ class LetterCodec(ABC, Generic[R]):
         return self._recall(header, words) or self._make_record(letter, header, words)
 
     def open(self, words: Vec) -> Letter | None:
-        """Return the unchecked letter in ``words``, or None if these are no bytes."""
+        """Decode the letter in ``words`` without verifying it, or return None if the words do not encode bytes."""
         body = self._decode(words[self.header_words :])
         if body is None:
             return None
@@ -75,7 +75,10 @@ class LetterCodec(ABC, Generic[R]):
         return Letter(body[: self._payload_bytes], origin, pass_number, nonce, signature)
 
     def read(self, words: Vec, is_trusted: bool = False) -> R | None:
-        """Return the record in ``words``, or None unless it is authentic. The rank's own checkpoint ``is_trusted``."""
+        """Return the record in ``words``, or None unless it is authentic.
+
+        ``is_trusted`` skips the check of the seal, and is meant for the rank's own checkpoint.
+        """
         letter = self.open(words)
         if letter is None or not (is_trusted or self.seals.is_authentic(letter)):
             return None
@@ -83,42 +86,48 @@ class LetterCodec(ABC, Generic[R]):
         return record if np.array_equal(record.words, words) else None
 
     def pack(self, records: Sequence[R], slots: int, width: int) -> Mat:
-        """Return a message (f, ``width``) with room for so many ``slots``, which begins with these records."""
+        """Return a message (f, ``width``) that has room for ``slots`` records, and begins with these ``records``."""
         message = np.zeros(-(-slots * self.record_words // width) * width, self.dtype)
         if records:
             np.concatenate([record.words for record in records], out=message[: len(records) * self.record_words])
         return message.reshape(-1, width)
 
     def unpack(self, inbox: Inbox, slots: int) -> Mat:
-        """Return the slots (count, words) of all messages that have arrived."""
+        """Return the slots (count, words) of all messages that have arrived. A slot has room for one record."""
         count, vectors, width = inbox.messages.shape
         words = inbox.messages.reshape(count, vectors * width)[:, : slots * self.record_words]
         return words[inbox.age >= 0].reshape(-1, self.record_words)
 
-    def read_new(self, slots: Mat, kept: Collection[int], passes: range, known: Collection[bytes]) -> list[R]:
-        """Return the new authentic records in ``slots`` (count, words) of the ``kept`` tasks and these ``passes``."""
+    def read_new(
+        self, slots: Mat, origins: Collection[int], passes: range, known_headers: Collection[bytes]
+    ) -> list[R]:
+        """Return the authentic records in ``slots`` (count, words) whose headers are not among ``known_headers``.
+
+        Only records of the ranks in ``origins`` and of the given ``passes`` are read.
+        """
         headers = np.ascontiguousarray(slots[:, : self.header_words])
         keys = headers.view(f"V{headers.shape[1] * headers.itemsize}").ravel().tolist()
-        arrived: dict[bytes, R] = {}
-        for index in [index for index, key in enumerate(keys) if key not in known]:
-            if keys[index] in arrived:
+        new_records: dict[bytes, R] = {}
+        for index in [index for index, key in enumerate(keys) if key not in known_headers]:
+            if keys[index] in new_records:
                 continue
             origin, pass_number = headers[index, :2].tolist()
-            if origin - 1 not in kept or not passes.start <= pass_number < passes.stop:
+            if origin - 1 not in origins or not passes.start <= pass_number < passes.stop:
                 continue
             if record := self._recall(keys[index], slots[index]) or self.read(slots[index]):
-                arrived[record.header] = record
+                new_records[record.header] = record
                 self._checked.setdefault(record.header, record)
-        while len(self._checked) > 4 * len(passes) * len(self.seals.origins):  # A liar can sign without end.
+        while len(self._checked) > 4 * len(passes) * len(self.seals.origins):  # Attackers can sign without end.
             del self._checked[next(iter(self._checked))]
-        return list(arrived.values())
+        return list(new_records.values())
 
     def _recall(self, header: bytes, words: Vec) -> R | None:
+        """Return the record with these ``words`` if this process has already verified it, or else None."""
         record = self._checked.get(header)
         return record if record and record.words.tobytes() == words.tobytes() else None
 
     def _encode(self, data: bytes) -> Any:
-        # Integers of eight bytes that overlap, of which the mask keeps the first bytes.
+        # Read overlapping integers of eight bytes, and mask each down to its first bytes.
         count = -(-len(data) // self._word_bytes)
         return np.ndarray(count, "<i8", data + bytes(8), strides=(self._word_bytes,)) & (256**self._word_bytes - 1)
 

@@ -1,8 +1,10 @@
-"""How far records that are not sealed, and so may be an echo, can move a model.
+"""A limit on how far unsealed records can move a model.
+
+A sealed record was fixed before its author saw any other. An unsealed one may merely echo the records of other ranks.
 
 Let m be the posterior mean over priors from sealed records. Under that posterior, any model w has the expected error of
-m plus |w - m|^2, and learning alone, a, is one such model. So whatever lies nearer to m than a does is no worse than
-learning alone.
+m plus |w - m|^2, and the model a that the rank learns alone is one such model. So any model within the distance |a - m|
+of m is no worse than learning alone.
 """
 
 from __future__ import annotations
@@ -16,13 +18,16 @@ from dmtl.core.types import Vec
 __all__ = ["STAKE", "limit_move"]
 
 STAKE = 0.7
-"""The share of the gain of the sealed records that a rank risks on what is not sealed."""
+"""The share of the gain from the sealed records that a rank risks on unsealed records."""
 
 
-def limit_move(sealed: Vec, model: Vec, allowance: float, measure: Callable[[Vec], float]) -> Vec:
-    """Return the point on the way from ``sealed`` to ``model`` whose squared distance is at most the ``allowance``."""
-    distance = measure(model - sealed)
-    if distance <= allowance:
+def limit_move(trusted_model: Vec, model: Vec, allowance: float, measure: Callable[[Vec], float]) -> Vec:
+    """Return ``model``, moved towards ``trusted_model`` until their squared distance is at most the ``allowance``.
+
+    ``measure`` returns the squared length of a difference between two models.
+    """
+    squared_distance = measure(model - trusted_model)
+    if squared_distance <= allowance:
         return model
-    shortened: Vec = sealed + np.sqrt(allowance / distance) * (model - sealed)
-    return shortened
+    limited_model: Vec = trusted_model + np.sqrt(allowance / squared_distance) * (model - trusted_model)
+    return limited_model

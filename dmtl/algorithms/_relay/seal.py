@@ -1,11 +1,12 @@
-"""The seal on what ranks relay, so that a relay can neither alter nor invent it.
+"""The authentication of relayed data, so that a relaying rank can neither alter nor invent them.
 
 Theory of operation
 -------------------
-Before round 0 each rank announces the SHA-256 hash of its first letter and an Ed25519 public key. The first letter is
-accepted only with that hash. So it is the same for everyone, and was fixed before its author saw any other. Letters of
-later passes are signed together with the hash of all announcements, which identifies the run. Two different signed
-letters of one pass prove that their author equivocates.
+A letter is the payload that a rank sends to all others in one pass. Before round 0 each rank announces its seal: the
+SHA-256 hash of its first letter, and an Ed25519 public key. The first letter is accepted only with that hash. The first
+letter is therefore the same for everyone, and was fixed before its author saw any other. Letters of later passes are
+signed together with the hash of all announcements, which identifies the run. Two different signed letters of one pass
+prove that their author equivocates.
 
 A rank's secrets are derived from its rows and from a secret of its site, so that a resumed or returning rank has them
 again without a file of keys. The rows enter rounded, because their last bits differ between processors.
@@ -35,13 +36,13 @@ TRAILER = struct.Struct("<qq32s")
 
 
 class Letter(NamedTuple):
-    """What one rank tells all others in one pass."""
+    """The payload that one rank sends to all others in one pass, with its origin and its signature."""
 
     payload: bytes
     origin: int
     pass_number: int
     nonce: bytes
-    """It keeps the announced hash from giving the payload away."""
+    """A secret value that keeps the announced hash from revealing the payload."""
     signature: bytes = bytes(SIGNATURE_BYTES)
 
     @property
@@ -58,7 +59,7 @@ class Author:
     """The secrets with which one rank seals and signs."""
 
     def __init__(self, rank: int, rows: bytes, site_secret: bytes) -> None:
-        """``rows`` are bytes that depend on the rank's rows."""
+        """Derive the secrets from ``site_secret`` and from ``rows``, which are bytes that depend on the rank's rows."""
         self.rank = rank
         self._seed = hmac.digest(site_secret, rows + str(rank).encode(), "sha256")
         self._nonce = hmac.digest(self._seed, b"nonce", "sha256")
@@ -71,7 +72,7 @@ class Author:
 
     @property
     def public_key(self) -> bytes:
-        """The key by which others check its signatures."""
+        """The key with which other ranks verify this rank's signatures."""
         return self._key.public_key().public_bytes_raw()
 
     def write(self, payload: bytes, pass_number: int) -> Letter:
@@ -84,19 +85,19 @@ class Author:
 
 
 class Seals:
-    """What all ranks of a run have announced. It signs letters for that run, and checks them."""
+    """The seals that all ranks of a run have announced, with which letters of that run are signed and verified."""
 
     def __init__(self, method: str) -> None:
         self._method = method
         self._announcements: list[bytes] = []
         self._run = b""
         self._verified: set[bytes] = set()
-        """The keys, signatures and messages that have passed, so that the ranks of a process check each once."""
+        """The verified triples of key, message and signature, so that a process verifies each only once."""
         self.origins: frozenset[int] = frozenset()
         """The ranks that have announced a seal."""
 
     def announce(self, author: Author, first_payload: bytes, signs: bool = True) -> bytes:
-        """Return the seal of a rank. Only one that ``signs`` later letters needs a key."""
+        """Return the seal of a rank. It includes a public key only if the rank ``signs`` later letters."""
         return self._digest(author.write(first_payload, 0)) + (author.public_key if signs else bytes(HASH_BYTES))
 
     def accept(self, announcements: Sequence[bytes]) -> None:
@@ -106,14 +107,15 @@ class Seals:
         self._run = hashlib.sha256(f"dmtl {self._method}".encode() + b"".join(announcements)).digest()
 
     def restore(self, saved: Mapping[int, Letter | None], gather: GatherHashes) -> None:
-        """Let the ranks of a resumed run announce the first letters that they have ``saved``; collective.
+        """Announce the hashes of the first letters that a resumed run has ``saved``. All processes must call this.
 
-        On another processor a payload that is computed anew has other last bits, and so another hash.
+        This is needed because a payload that is recomputed on another processor has other last bits, and so another
+        hash.
         """
-        changed = {
+        changed_hashes = {
             rank: self._digest(letter) for rank, letter in saved.items() if letter and not self.is_authentic(letter)
         }
-        for rank, first_hash in gather(changed).items():
+        for rank, first_hash in gather(changed_hashes).items():
             if rank in self.origins:
                 self._announcements[rank] = first_hash + self._announcements[rank][HASH_BYTES:]
         self.accept(self._announcements)
@@ -134,14 +136,14 @@ class Seals:
         from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
         message = self._run + self._digest(letter)
-        claim = seal[HASH_BYTES:] + message + letter.signature
-        if claim in self._verified:
+        cache_key = seal[HASH_BYTES:] + message + letter.signature
+        if cache_key in self._verified:
             return True
         try:
             Ed25519PublicKey.from_public_bytes(seal[HASH_BYTES:]).verify(letter.signature, message)
         except (InvalidSignature, ValueError):
             return False
-        self._verified.add(claim)
+        self._verified.add(cache_key)
         return True
 
     def _digest(self, letter: Letter) -> bytes:

@@ -25,7 +25,7 @@ __all__ = ["Store"]
 
 @dataclass(frozen=True, eq=False)
 class Store(Generic[R]):
-    """Records in the order of their arrival. It never changes, and ranks in one process share the records."""
+    """An immutable sequence of records in the order of their arrival. Ranks in one process share the records."""
 
     codec: LetterCodec[R]
     records: tuple[R, ...] = ()
@@ -36,38 +36,44 @@ class Store(Generic[R]):
         return frozenset(record.header for record in self.records)
 
     def add(self, records: Iterable[R]) -> Store[R]:
-        """Return the store with further records. Two of one task and pass prove a lie, and a third adds nothing."""
-        added = list(records)
+        """Return a store with the further ``records``.
+
+        Two versions for one task and pass prove that their author has lied, so a third version is dropped.
+        """
+        new_records = list(records)
         # Only one first record has the sealed hash, so there is nothing to count in the first pass.
-        if any(record.pass_number for record in added):
-            added = self._drop_third_versions(added)
-        larger = Store(self.codec, (*self.records, *added))
-        vars(larger)["headers"] = self.headers.union([record.header for record in added])
-        return larger
+        if any(record.pass_number for record in new_records):
+            new_records = self._drop_third_versions(new_records)
+        new_store = Store(self.codec, (*self.records, *new_records))
+        vars(new_store)["headers"] = self.headers.union([record.header for record in new_records])
+        return new_store
 
     def _drop_third_versions(self, records: list[R]) -> list[R]:
         counts = Counter((record.origin, record.pass_number) for record in self.records if record.pass_number)
-        kept = []
+        accepted_records = []
         for record in records:
             key = (record.origin, record.pass_number)
             if not record.pass_number or counts[key] < 2:
-                kept.append(record)
+                accepted_records.append(record)
                 counts[key] += 1
-        return kept
+        return accepted_records
 
-    def choose(self, sent: int, slots: int, turn: int) -> list[R]:
-        """Return the records of one message: those after the first ``sent``, then recent ones by ``turn``."""
-        chosen = list(self.records[sent : sent + slots])
-        free = min(slots, len(self.records)) - len(chosen)
-        return chosen + [self.records[(turn * slots + step) % sent] for step in range(free)]
+    def choose(self, sent_count: int, slots: int, turn: int) -> list[R]:
+        """Return the records for one message: first the unsent records, then repetitions to fill the ``slots``.
+
+        The first ``sent_count`` records have already been sent, and ``turn`` rotates through them.
+        """
+        unsent_records = list(self.records[sent_count : sent_count + slots])
+        free_slots = min(slots, len(self.records)) - len(unsent_records)
+        return unsent_records + [self.records[(turn * slots + step) % sent_count] for step in range(free_slots)]
 
     def find_first_letter(self, origin: int) -> Letter | None:
-        """Return the sealed letter of a rank, if it is here."""
-        first = (record for record in self.records if (record.origin, record.pass_number) == (origin, 0))
-        return next((self.codec.open(record.words) for record in first), None)
+        """Return the sealed first letter of the rank ``origin``, or None if the store does not have it."""
+        first_records = (record for record in self.records if (record.origin, record.pass_number) == (origin, 0))
+        return next((self.codec.open(record.words) for record in first_records), None)
 
     def __array__(self, dtype: Any = None, copy: Any = None) -> Mat:
-        """Return the records (count, words), which is what a checkpoint saves."""
+        """Return the encoded records (count, words), which a checkpoint saves."""
         words = np.array([record.words for record in self.records], self.codec.dtype)
         return words.reshape(len(self.records), self.codec.record_words)
 

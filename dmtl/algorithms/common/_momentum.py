@@ -13,11 +13,11 @@ from dmtl.core.types import Task, Vec
 __all__ = ["estimate_rate", "extrapolate"]
 
 _FLAT = 1e-3
-"""The least curvature that the momentum is made for, relative to the Lipschitz constant where that is below 1."""
+"""The smallest curvature for which the momentum is tuned. It is scaled by the Lipschitz constant if that is below 1."""
 
 
 def estimate_rate(task: Task, rho: float, ridge: float = 0.0) -> float:
-    """Return the share of its error that the slowest direction loses in a round, with steps of length 1 / rho.
+    """Return the share by which a round reduces the error in the slowest direction, with the step size 1 / rho.
 
     ``ridge`` is the curvature that the coupling adds in every direction.
     """
@@ -26,5 +26,5 @@ def estimate_rate(task: Task, rho: float, ridge: float = 0.0) -> float:
 
 
 def extrapolate(previous: Vec, model: Vec, rate: float, steps: int) -> Vec:
-    """Return the point at which the next step is taken, after so many ``steps``."""
+    """Return the extrapolated point at which the next step is taken, given the number of ``steps`` so far."""
     return model + number(np.minimum(steps / (steps + 3), (1 - rate) / (1 + rate))) * (model - previous)

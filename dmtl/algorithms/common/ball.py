@@ -14,19 +14,22 @@ __all__ = ["into_ball", "into_balls"]
 
 
 def into_ball(y: Vec, radius: float) -> Vec:
-    """Project ``y`` (d,) on the ball of that radius; -y gives exactly the negative, so both ends of an edge agree."""
+    """Project ``y`` (d,) onto the ball of this ``radius`` around 0.
+
+    The projection of -y is exactly the negative, so both ends of an edge agree.
+    """
     norm = number(np.linalg.norm(y))
-    inside = norm <= radius
-    return y * either(inside, 1.0, radius / either(inside, 1.0, norm))
+    is_inside = norm <= radius
+    return y * either(is_inside, 1.0, radius / either(is_inside, 1.0, norm))
 
 
 def into_balls(rows: Mat, radius: Vec) -> Mat:
-    """Project each of ``rows`` (k, d) on the ball of its ``radius`` (k,); rows inside are unchanged, bit for bit."""
-    if nodes := count_nodes((rows, radius)):  # The edges of all nodes form one batch.
-        edges = find_layout(rows, nodes)
-        if edges.total:
-            vectors: Any = Batched(edges.flatten(rows))
-            by_edge: Any = into_ball(vectors, number(Batched(edges.flatten(radius))))
-            return cast(Mat, edges.unflatten(by_edge.rows))
-    projected = [into_ball(row, number(r)) for row, r in zip(rows, radius, strict=True)]
-    return np.array(projected, rows.dtype, like=rows).reshape(rows.shape)
+    """Project each of the ``rows`` (k, d) onto the ball of its ``radius`` (k,). Rows inside stay bitwise unchanged."""
+    if node_count := count_nodes((rows, radius)):  # The edges of all nodes form one batch.
+        layout = find_layout(rows, node_count)
+        if layout.total:
+            vectors: Any = Batched(layout.flatten(rows))
+            projected_vectors: Any = into_ball(vectors, number(Batched(layout.flatten(radius))))
+            return cast(Mat, layout.unflatten(projected_vectors.rows))
+    projected_rows = [into_ball(row, number(r)) for row, r in zip(rows, radius, strict=True)]
+    return np.array(projected_rows, rows.dtype, like=rows).reshape(rows.shape)

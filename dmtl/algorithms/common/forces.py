@@ -1,4 +1,7 @@
-"""Methods in which a neighbour acts through one dual per edge, in a ball that the trust of a screen scales."""
+"""Base classes of methods in which a neighbour acts only through the bounded dual variable of its edge.
+
+The norm of that dual is called the neighbour's force. A screen scales its bound by the trust in the neighbour.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from dmtl.core.types import Method, Needs, Task, Vec, View
 __all__ = ["CAP", "BoundedForce", "Capped", "radii"]
 
 CAP = 0.1
-"""largest force of a neighbour where a screen needs one and none is given: the default of 'network-lasso'"""
+"""The bound on a neighbour's force if a screen needs one and none is given. It is the default of 'network-lasso'."""
 
 
 class BoundedForce(Method):
@@ -26,21 +29,27 @@ class BoundedForce(Method):
     __slots__ = ()
 
     limit: ClassVar[str]
-    """the setting to which the force is proportional"""
+    """The name of the setting to which the force is proportional."""
     _preferred_screen: ClassVar[str] = "gate-cap-anchor"
-    """Without a ridge of the method's, only held-out rows reveal a force along what the training rows leave open."""
+    """The default screen uses held-out rows.
+
+    The method adds no ridge, so only these rows reveal a force in directions that the training rows leave undetermined.
+    """
     _screen_for_few_rows: ClassVar[str] = "cs-plus"
 
     @abstractmethod
     def defended(self, screened: bool, byzantine: int) -> Self:
-        """The method with its defaults for a run with or without a screen, and so many Byzantine neighbours at most."""
+        """Return the method with its defaults for a run with or without a screen.
+
+        ``byzantine`` is the largest number of Byzantine neighbours of a rank.
+        """
 
     @abstractmethod
     def force(self, couplings: Vec) -> float:
-        """Largest total force on a rank with these edge weights (k,); infinite: it claims no bound."""
+        """Return the largest total force on a rank with these edge weights (k,), or infinity if it is unbounded."""
 
     def curvature(self, task: Task) -> float:
-        """Least curvature of what resists that force; 0: none is known."""
+        """Return the smallest curvature of the objective that resists the force, or 0 if none is known."""
         return task.strong_convexity
 
     @property
@@ -56,7 +65,7 @@ class BoundedForce(Method):
 
 
 class Capped(BoundedForce):
-    """A method whose duals are bounded by an optional setting ``cap``; with a cap it asks the screen."""
+    """A method whose duals are bounded by the optional setting ``cap``. With a cap, it uses the screen."""
 
     __slots__ = ()
 
@@ -66,29 +75,29 @@ class Capped(BoundedForce):
     limit: ClassVar[str] = "cap"
 
     def check_cap(self, name: str) -> None:
-        """Raise ConfigError for a cap that is no force."""
+        """Raise ConfigError if the cap is negative or NaN."""
         if self.cap is not None and not self.cap >= 0:
             raise ConfigError(f"{name!r} has cap={self.cap}. cap is a force, at least 0; leave it out for no limit.")
 
     @property
     def largest(self) -> float:
-        """The cap as a number."""
+        """The cap, or infinity if there is none."""
         return inf if self.cap is None else self.cap
 
     @property
     def asks(self) -> bool:
-        """Whether it asks the screen for its trust."""
+        """Whether the method scales its cap by the screen's trust."""
         return self.screened and self.cap is not None
 
     @property
     def screening(self) -> Needs:
-        """Its needs as to neighbours and screen."""
+        """The method's ``Needs`` that concern its neighbours and the screen."""
         return Needs.EDGEWISE if self.asks else Needs.EDGEWISE | Needs.UNSCREENED
 
     def defended(self, screened: bool, byzantine: int) -> Self:
-        """Return the method with a cap, if a screen is to scale one."""
-        wanted = screened and self.screened and self.cap is None
-        return replace(cast(Any, self), cap=CAP) if wanted else self
+        """Return the method with the default cap if a screen needs a cap to scale, and otherwise unchanged."""
+        needs_cap = screened and self.screened and self.cap is None
+        return replace(cast(Any, self), cap=CAP) if needs_cap else self
 
     def force(self, couplings: Vec) -> float:
         """Return the sum of the caps of all edges."""
@@ -96,7 +105,10 @@ class Capped(BoundedForce):
 
 
 def radii(cap: float, trust: Vec, view: View) -> Vec:
-    """Return cap a_j trust_j for each edge (k,); without trust that is 0, also for an infinite cap."""
-    shares = view.couplings * trust
-    edge_radii: Vec = np.where(shares > 0, cap, np.zeros_like(shares)) * shares
+    """Return the radius cap a_j trust_j (k,) of each edge's ball, where a_j is the weight of the edge.
+
+    A trust of 0 gives the radius 0, even for an infinite cap.
+    """
+    scales = view.couplings * trust
+    edge_radii: Vec = np.where(scales > 0, cap, np.zeros_like(scales)) * scales
     return edge_radii

@@ -16,28 +16,29 @@ from dmtl.core.types import Inbox, Mat, Needs, Vec, View
 __all__ = ["NEEDS", "Power", "check_count", "common_basis", "common_direction"]
 
 NEEDS = Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.STATIC
-"""needs of every method with this power iteration"""
+"""The requirements of every method that uses this power iteration."""
 
 
 class Power(NamedTuple):
-    """One step of u <- G G'u / |G G'u|, G = [g_1 .. g_T], while the sum of (g_t'u) g_t over the ranks is computed.
+    """The state of one power step u <- G G'u / |G G'u|, where G = [g_1 .. g_T] has one column on each rank.
 
-    The same messages sum (g_t'u)^2 and one number of the method.
+    The step averages (g_t'u) g_t over the ranks. The same messages average (g_t'u)^2, and one extra number that the
+    method chooses.
     """
 
     u: Vec
-    """(d,) a direction, of length 1, or 0 where G is 0"""
+    """(d,) The current direction, which has the length 1, or is 0 if G is 0."""
     left: int
-    """remaining steps, this one included"""
+    """The number of remaining steps, including this one."""
     mean: Averaging
-    """(d + 2,)"""
+    """(d + 2,) The running average of (g_t'u) g_t, of (g_t'u)^2, and of the extra number."""
 
     @staticmethod
-    def begun(u: Vec, g: Vec, left: int, extra: float = 0.0) -> Power:
+    def begun(u: Vec, g: Vec, remaining_steps: int, extra: float = 0.0) -> Power:
         """Start a step with the direction ``u`` and the local column ``g``."""
-        along = u.dtype.type(g @ u)
-        terms = np.concatenate([along * g, [along * along, extra]]).astype(u.dtype)
-        return Power(u, left, Averaging(terms))
+        projection = u.dtype.type(g @ u)
+        terms = np.concatenate([projection * g, [projection * projection, extra]]).astype(u.dtype)
+        return Power(u, remaining_steps, Averaging(terms))
 
     def updated(self, inbox: Inbox, info: GraphInfo) -> Power:
         """Return the state after one round of the average."""
@@ -51,10 +52,10 @@ class Power(NamedTuple):
 
     @property
     def direction(self) -> Vec:
-        """(d,) G G'u / |G G'u|, once the average is complete."""
+        """The next direction G G'u / |G G'u|, (d,). It is valid once the average is complete."""
         image = self.mean.x[:-2]
-        size = float(np.linalg.norm(image))
-        return image / image.dtype.type(size) if size > 0 and isfinite(size) else np.zeros_like(image)
+        length = float(np.linalg.norm(image))
+        return image / image.dtype.type(length) if length > 0 and isfinite(length) else np.zeros_like(image)
 
     def height(self, ranks: int) -> float:
         """Return |G'u|, a lower bound of the largest singular value."""
@@ -62,20 +63,23 @@ class Power(NamedTuple):
 
     def norm(self, ranks: int) -> float:
         """Return |G G'u| / |G'u|, a lower bound of the largest singular value that is at least |G'u|."""
-        height = self.height(ranks)
-        return ranks * float(np.linalg.norm(self.mean.x[:-2])) / height if height > 0 else 0.0
+        projection_norm = self.height(ranks)
+        return ranks * float(np.linalg.norm(self.mean.x[:-2])) / projection_norm if projection_norm > 0 else 0.0
 
 
-def common_direction(x: Vec, view: View, number: int) -> Vec:
-    """Return a random unit vector with the shape and type of ``x`` (d,); all ranks draw the same one."""
-    drawn = stream(view.seed, Purpose.INIT, round=number).standard_normal(len(x))
-    return (drawn / np.linalg.norm(drawn)).astype(x.dtype)
+def common_direction(x: Vec, view: View, draw_index: int) -> Vec:
+    """Return a random unit vector like ``x`` (d,). For each ``draw_index``, all ranks draw the same vector."""
+    sample = stream(view.seed, Purpose.INIT, round=draw_index).standard_normal(len(x))
+    return (sample / np.linalg.norm(sample)).astype(x.dtype)
 
 
 def common_basis(x: Vec, columns: int, view: View) -> Mat:
-    """Return a random (d, columns) matrix of the type of ``x``, its columns about 1 long; the same on all ranks."""
-    drawn = stream(view.seed, Purpose.INIT).standard_normal((len(x), columns))
-    return (drawn / sqrt(len(x))).astype(x.dtype)
+    """Return a random matrix (d, columns) of the type of ``x`` that is the same on all ranks.
+
+    Its columns have a length of about 1.
+    """
+    sample = stream(view.seed, Purpose.INIT).standard_normal((len(x), columns))
+    return (sample / sqrt(len(x))).astype(x.dtype)
 
 
 def check_count(algorithm: str, name: str, count: int) -> None:

@@ -1,4 +1,4 @@
-"""The best intercepts of a task for given other parameters."""
+"""Fit the intercepts of a task while its other parameters stay fixed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dmtl.core.types import Mat, Task, Vec
 __all__ = ["recentred"]
 
 _DISTANCE = 1e-3
-"""distance of the gradients whose difference approximates a Hessian"""
+"""The step of the central differences of gradients that approximate a Hessian."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -22,7 +22,7 @@ class _Intercepts(Curved):
 
     task: Task
     others: Vec
-    """(d - k,) the other parameters"""
+    """(d - k,) The fixed parameters, which are all but the k intercepts."""
 
     @property
     def dim(self) -> int:
@@ -39,16 +39,21 @@ class _Intercepts(Curved):
         return self.task.grad(self.whole(w))[-len(w) :]
 
     def curvature(self, w: Vec) -> Mat:
-        # By differences, because the Hessian of all parameters may be too large for the memory.
-        forward, backward = ([self.grad(w + step) for step in sign * _DISTANCE * np.eye(len(w))] for sign in (1, -1))
-        hessian: Mat = (np.array(forward) - np.array(backward)) / (2 * _DISTANCE)
+        # This uses finite differences, because the Hessian of all parameters may be too large for the memory.
+        forward_gradients, backward_gradients = (
+            [self.grad(w + step) for step in sign * _DISTANCE * np.eye(len(w))] for sign in (1, -1)
+        )
+        hessian: Mat = (np.array(forward_gradients) - np.array(backward_gradients)) / (2 * _DISTANCE)
         return (hessian + hessian.T) / 2
 
 
 def recentred(task: Task, w: Vec) -> Vec:
-    """Return ``w`` (d,) with the intercepts that minimise the loss; ``w`` itself where the task has none."""
+    """Return ``w`` (d,) with the intercepts that minimise the loss.
+
+    ``w`` itself is returned if the task has no intercepts, or its gradient at ``w`` is not finite.
+    """
     k = task.intercepts
     if not (k and np.isfinite(task.grad(w)).all()):
         return w
-    intercepts = _Intercepts(task, w[:-k].astype(np.float64))
-    return intercepts.whole(refit(intercepts, np.eye(k), w[-k:])).astype(w.dtype)
+    intercept_task = _Intercepts(task, w[:-k].astype(np.float64))
+    return intercept_task.whole(refit(intercept_task, np.eye(k), w[-k:])).astype(w.dtype)

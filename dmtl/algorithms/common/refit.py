@@ -14,23 +14,26 @@ __all__ = ["refit"]
 
 
 def refit(task: Task, basis: Mat, start: Vec, ridge: float = 0.0) -> Vec:
-    """Return argmin_v f(B v) + ridge / 2 |v|^2, (r,), in double precision.
+    """Return the v (r,) that minimises f(B v) + ridge / 2 |v|^2 for the ``basis`` B, in double precision.
 
-    Of several minimisers it is the one nearest to ``start``.
+    Of several minimisers, the result is the one nearest to ``start``.
     """
-    wide = basis.astype(np.float64)
+    basis64 = basis.astype(np.float64)
 
-    def value(v: Vec) -> float:
-        return task.loss(wide @ v) + ridge / 2 * float(v @ v)
+    def compute_loss(v: Vec) -> float:
+        return task.loss(basis64 @ v) + ridge / 2 * float(v @ v)
 
-    def gradient(v: Vec) -> Vec:
-        return wide.T @ task.grad(wide @ v) + ridge * v
+    def compute_gradient(v: Vec) -> Vec:
+        return basis64.T @ task.grad(basis64 @ v) + ridge * v
 
     def compute_hessian(v: Vec) -> Mat:
-        return cast(Curved, task).curvature_on(wide @ v, wide) + ridge * np.eye(len(v))
+        return cast(Curved, task).curvature_on(basis64 @ v, basis64) + ridge * np.eye(len(v))
 
-    def solve(v: Vec, slope: Vec) -> Vec:
-        return np.linalg.lstsq(compute_hessian(v), slope)[0]
+    def solve_newton_step(v: Vec, grad: Vec) -> Vec:
+        return np.linalg.lstsq(compute_hessian(v), grad)[0]
 
     start = start.astype(np.float64)
-    return newton(Function(value, gradient, solve, float(np.linalg.norm(compute_hessian(start)))), start)
+    return newton(
+        Function(compute_loss, compute_gradient, solve_newton_step, float(np.linalg.norm(compute_hessian(start)))),
+        start,
+    )

@@ -17,67 +17,78 @@ from dmtl.core.types import Mat, Task, Vec
 __all__ = ["descent", "in_numbers", "slope", "slopes", "stacked"]
 
 _SHORT = 1e-4
-"""length of the step whose change of the gradient gives the curvature"""
+"""The length of the step over which a difference of gradients estimates the curvature."""
 
 P = TypeVar("P", bound=Component)
 
 
 def slope(task: Task) -> Vec:
-    """Return the gradient of the loss without the rows of intercepts, (d - k,).
+    """Return the gradient (d - k,) of the loss at the null model, without the entries of the k intercepts.
 
-    It is taken where all parameters are 0 but the k intercepts, which minimise the loss.
+    In the null model, all parameters are 0 except the intercepts, which minimise the loss.
     """
     return task.grad(recentred(task, np.zeros(task.dim)))[: task.dim - task.intercepts]
 
 
 def descent(task: Task) -> Vec:
-    """Return the model after one step down that slope, (d - k,), of the length at which a quadratic loss is least."""
+    """Return the weights (d - k,) after one gradient step from the null model, which has only intercepts.
+
+    The step has the length that minimises a quadratic approximation of the loss.
+    """
     w = recentred(task, np.zeros(task.dim))
     g = task.grad(w)
     g[task.dim - task.intercepts :] = 0
-    size = float(np.linalg.norm(g))
-    if not (size and np.isfinite(size)):
+    gradient_norm = float(np.linalg.norm(g))
+    if not (gradient_norm and np.isfinite(gradient_norm)):
         return g[: task.dim - task.intercepts]
-    step = _SHORT / size * g
+    step = _SHORT / gradient_norm * g
     curvature = float((task.grad(w + step) - task.grad(w - step)) @ step) / (2 * _SHORT**2)
     return -g[: task.dim - task.intercepts] / max(curvature, np.finfo(np.float64).eps)
 
 
-def stacked(task_slopes: Sequence[Vec]) -> Mat:
-    """Return the slopes of all tasks, (d - k, n); raise a ConfigError if they differ in length or are not finite."""
-    for rank, each in enumerate(task_slopes):
-        if len(each) != len(task_slopes[0]):
+def stacked(vectors: Sequence[Vec]) -> Mat:
+    """Return one vector per task as the columns of a matrix (d - k, n).
+
+    Raise a ConfigError if the vectors differ in length or are not finite.
+    """
+    for rank, vector in enumerate(vectors):
+        if len(vector) != len(vectors[0]):
             raise CompatibilityError(
-                f"rank {rank} has {len(each)} parameters with a penalty and rank 0 has {len(task_slopes[0])}. "
+                f"rank {rank} has {len(vector)} parameters with a penalty and rank 0 has {len(vectors[0])}. "
                 f"Give all ranks data with the same columns and classes."
             )
-        if not np.isfinite(each).all():
+        if not np.isfinite(vector).all():
             raise ConfigError(
                 f"a strength is relative to the gradients of all tasks, and that of rank {rank} is not finite. "
                 f"Give a number, or data of usual size."
             )
-    return np.stack(task_slopes, axis=1)
+    return np.stack(vectors, axis=1)
 
 
 def slopes(tasks: Iterable[Task]) -> Mat:
-    """Return the slopes of all tasks, as ``stacked``."""
+    """Return the gradients of all tasks at their null models, as the columns of a matrix (d - k, n)."""
     with np.errstate(all="ignore"):
         return stacked([slope(task) for task in tasks])
 
 
-def in_numbers(method: P, of_all: Callable[[Callable[[Task], Vec]], Sequence[Vec]], robust: bool = True) -> P:
-    """Return a method with every relative strength as a number; ``of_all`` applies a function to all ranks' tasks.
+def in_numbers(method: P, map_over_tasks: Callable[[Callable[[Task], Vec]], Sequence[Vec]], robust: bool = True) -> P:
+    """Return the method with every relative strength replaced by a number.
 
-    ``robust``: an outlier counts as if it were as long as the longest of the others, or it would set every strength.
+    ``map_over_tasks`` applies a function to the tasks of all ranks. With ``robust``, the vector of an outlying task is
+    shortened to the length of the longest other vector, because it would otherwise determine every strength.
     """
     if not is_relative(method):
         return method
 
     def columns(function: Callable[[Task], Vec]) -> Mat:
-        columns = stacked(of_all(function))
+        columns = stacked(map_over_tasks(function))
         lengths = np.hypot.reduce(columns.astype(np.float64), axis=0, initial=0.0)  # no square can overflow
-        most = largest_typical(lengths.tolist())
-        return columns * np.where(lengths > most, most / lengths, 1).astype(columns.dtype) if robust else columns
+        max_length = largest_typical(lengths.tolist())
+        return (
+            columns * np.where(lengths > max_length, max_length / lengths, 1).astype(columns.dtype)
+            if robust
+            else columns
+        )
 
     with np.errstate(all="ignore"):
         return absolute(method, columns(slope), lambda: columns(descent))

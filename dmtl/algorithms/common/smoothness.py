@@ -15,21 +15,27 @@ __all__ = ["largest", "local_constant", "step"]
 
 
 def local_constant(schedule: Schedule | None, task: Task, x0: Vec, unit: float = 1.0) -> float:
-    """Return the Lipschitz constant of the task's gradient over ``unit``, or 0 if a step size is given.
+    """Return the Lipschitz constant of the task's gradient divided by ``unit``, or 0 if a step size is given.
 
-    It has the precision of ``x0``, in which it travels.
+    The constant is rounded to the precision of ``x0``, in which messages carry it.
     """
     return float(x0.dtype.type(cast(Smooth, task).smoothness / unit)) if schedule is None else 0.0
 
 
-def largest(constant: float, received: Vec, valid: Mask) -> float:
-    """Return the maximum of ``constant`` and the neighbours' (k,): that of all ranks after ``diameter`` rounds."""
-    maximum: float = each(max, constant, number(np.where(valid, received, 0).max(initial=0.0)))
+def largest(constant: float, neighbour_constants: Vec, valid: Mask) -> float:
+    """Return the maximum of the Lipschitz ``constant`` and the valid constants (k,) from the neighbours.
+
+    After as many rounds as the graph's diameter, this is the maximum over all ranks.
+    """
+    maximum: float = each(max, constant, number(np.where(valid, neighbour_constants, 0).max(initial=0.0)))
     return maximum
 
 
 def step(schedule: Schedule | None, round: int, constant: float) -> float:
-    """Return the schedule's value, or for None 1 / ``constant``."""
+    """Return the schedule's step size for a round or, without a schedule, the inverse of the Lipschitz ``constant``.
+
+    A constant that is not positive and finite gives the step size 0.
+    """
     if schedule is None:
         return 1 / constant if constant > 0 and np.isfinite(constant) else 0.0
     return rate(schedule, round)

@@ -1,4 +1,4 @@
-"""Methods with two solvers for one problem: gradient steps, and a faster one for tasks that offer more."""
+"""Methods with two solvers for one problem: gradient steps, and a faster solver that needs more of the task."""
 
 from __future__ import annotations
 
@@ -29,9 +29,10 @@ __all__ = [
 SOLVER = METHOD + "solver"
 
 Solver = Literal["auto", "fast", "gradient"]
-"""fast: by the task's proximal map or Hessian, where it has one; gradient: by gradients alone.
+"""The solver 'fast' uses the task's proximal map or Hessian if it has one, and 'gradient' uses only gradients.
 
-A plan turns auto into one of them, because it knows screen and links. Nodes that are made by hand take it for gradient.
+The planner replaces 'auto' by one of the two, because it knows the screen and the links. Nodes that are built by hand
+treat 'auto' as 'gradient'.
 """
 
 
@@ -48,7 +49,7 @@ class Accelerable(Method):
 
     @property
     def accelerated(self) -> bool:
-        """Whether its settings ask for the faster solver; a task that cannot serve it still gets gradient steps."""
+        """Whether the settings ask for the fast solver. A task that cannot support it still gets gradient steps."""
         return self.solver == "fast"
 
     def _decide_settings(self, run: Circumstances) -> list[Decision]:
@@ -79,7 +80,7 @@ class Accelerable(Method):
 
 
 class Formed(Accelerable):
-    """A method with several forms, of which the replicated one has a faster solver."""
+    """A method with several forms, of which the replicated form has a fast solver."""
 
     __slots__ = ()
 
@@ -94,7 +95,7 @@ class Formed(Accelerable):
 
     @property
     def accelerated(self) -> bool:
-        """Whether it is the replicated form, by ADMM."""
+        """Whether the method runs in its replicated form with the fast solver, which is ADMM."""
         return self.solver == "fast" and self.form == "replicated"
 
     def _decide_settings(self, run: Circumstances) -> list[Decision]:
@@ -107,24 +108,26 @@ class Formed(Accelerable):
 
 
 class Accelerated(Algorithm[S]):
-    """The algorithm of a faster solver: what it tells those who end its run, or try several settings."""
+    """An algorithm with a fast solver, and the hooks that stopping rules and searches over settings need of it."""
 
     __slots__ = ()
 
     first_question: ClassVar[int] = 0
-    """steps before ranks first ask whether it has converged, where ``steps_taken`` counts them; 0: as for any method"""
+    """The steps, as counted by ``steps_taken``, before the first check of convergence, or 0 for the usual number."""
 
     def doubt(self, state: S, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
-        """How far this rank's predictions may still move, although they have not of late; 1: there is no telling.
+        """Return a residual that estimates how far this rank's predictions may still move, even if they have stalled.
 
-        ``apart`` says how far those of another model (d,) are from the present ones, relative to their error.
+        The value 1 means that no estimate is possible. ``apart`` returns the distance between the predictions of
+        another model (d,) and the current predictions, relative to their error.
         """
         return 0.0
 
     def trial(self, task: Task, warm: bool) -> int:
-        """Rounds after which a setting can be judged, the same on all ranks; 0: not before it has converged.
+        """Return the number of rounds after which a setting can be scored, or 0 if the run must converge first.
 
-        ``warm``: it starts from the state of a neighbouring value, and not from a model alone.
+        The number is the same on all ranks. ``warm`` says that the run starts from the full state for a neighbouring
+        value of the setting, and not only from a model.
         """
         return 0
 
@@ -132,7 +135,7 @@ class Accelerated(Algorithm[S]):
         return self.trial(task, is_warm)
 
     def warmed(self, state: S, task: Task, view: View) -> S:
-        """The state with which it goes on from that of other settings, at the end of their trial."""
+        """Return the state for a warm start, given the final ``state`` of a trial with other settings."""
         return state
 
 
@@ -156,8 +159,8 @@ def is_accelerated(method: Method) -> bool:
 
 def takes_proximal_steps(method: Method, task: Task) -> bool:
     """Return whether a method has solver=proximal, and the task has the closed form that this solver needs."""
-    is_asked = getattr(method, "solver", "") == "proximal" and method.step_size is None
-    return is_asked and isinstance(task, Proximable) and task.direct_prox
+    is_requested = getattr(method, "solver", "") == "proximal" and method.step_size is None
+    return is_requested and isinstance(task, Proximable) and task.direct_prox
 
 
 def is_asynchronous(method: Method) -> bool:

@@ -1,19 +1,20 @@
-"""Which links are silent: what the survivors of a death tell each other until all of them know the same graph.
+"""The census, a protocol by which the surviving ranks exchange their silent links until all know the same graph.
 
 Theory of operation
 -------------------
-A census belongs to the latest round t in which any rank has seen a link fall silent or come back. A rank that hears of
-a later round forgets what it knew, and reports its own silent links anew. So nothing of an earlier census lasts, and a
-death during a census merely begins another one. In each round a rank passes on as many links as a message holds.
+A census belongs to the latest round t in which any rank has seen a link fall silent or come back. A rank that learns of
+a later round discards its census, and reports its own silent links anew. So nothing of an earlier census lasts, and a
+rank's failure during a census merely begins another census. In each round a rank passes on as many links as a message
+holds.
 
 Let D be the diameter of the ranks that a rank believes it can reach, and K the rounds in which one message after the
 other would carry all the silent links that it knows. The nearest link that it wrongly believes to work is at most D
-ranks away. That rank has heard of the census within D rounds, and its report is back within another D + K. So 2 D + K
-rounds after a rank has joined, it knows all that concerns it. All have joined by round t + D, so all know the same in
-round t + 3 D + K, and each can work out that round alone.
+ranks away. The rank at that link has learnt of the census within D rounds, and its report is back within another D + K.
+So 2 D + K rounds after a rank has joined, it knows every silent link that concerns it. All ranks have joined by round t
++ D, so all know the same links in round t + 3 D + K, and each can compute that round by itself.
 
-A message of a census is marked by a NaN of its own in the last number, as silence is. The bytes before it are whole
-numbers of 32 bits: t, then links, counted from 1.
+A message of a census is marked by a special NaN in its last number, like a missing message. The bytes before that
+number are 32-bit integers: first t, then the indices of links, counted from 1.
 """
 
 from __future__ import annotations
@@ -31,73 +32,80 @@ __all__ = ["Census", "Report", "capacity", "reports"]
 Numbers = NDArray[np.int64]
 
 _MARK = {4: 0x7FC0CE25, 8: 0x7FF8CE25CE25CE25}
-"""quiet NaNs by item size"""
+"""The bit patterns of the quiet NaNs that mark a census message, by the item size of the message."""
 _WORD = np.dtype(np.uint32)
 _MOST = 256
-"""links in one message"""
+"""The maximum number of links in one message."""
 
 
 class Report(NamedTuple):
-    """What a neighbour says."""
+    """The content of a neighbour's census message: the round of the latest change, and some silent links."""
 
     changed: int
     silent: Numbers
 
 
 class Census(NamedTuple):
-    """What a rank knows of the links, each named by its place in ``Links.source``."""
+    """One rank's knowledge of the silent links, each of which is identified by its index in ``Links.source``."""
 
     changed: int
-    """t, the round of the latest change"""
+    """The round t in which a link last fell silent or came back."""
     joined: int
-    """the round in which this rank has learnt of it"""
+    """The round in which this rank learnt of that change."""
     silent: Numbers
-    """ascending"""
+    """The links that are known to be silent, in ascending order."""
     unsent: Numbers
-    """those that it has not passed on"""
+    """The silent links that this rank has not yet passed on."""
 
     @classmethod
     def begun(cls, changed: int, joined: int, silent: Sequence[int] | Numbers = ()) -> Census:
         """Return the census of a rank that knows its own ``silent`` links only."""
-        own = np.array(silent, np.int64)
-        return cls(changed, joined, own, own)
+        silent_links = np.array(silent, np.int64)
+        return cls(changed, joined, silent_links, silent_links)
 
     def message(self, shape: tuple[int, int], dtype: np.dtype[Any]) -> Mat:
-        """Return (f, d) what this rank sends."""
+        """Return the message (f, d) with the round of the change and as many unsent links as fit."""
         message, links = np.zeros(shape, dtype), self.unsent[: capacity(shape, dtype)]
-        flat = message.reshape(-1)
-        flat.view(_WORD)[: 1 + len(links)] = self.changed, *(links + 1)
-        flat.view(f"u{dtype.itemsize}")[-1] = _MARK[dtype.itemsize]
+        flat_message = message.reshape(-1)
+        flat_message.view(_WORD)[: 1 + len(links)] = self.changed, *(links + 1)
+        flat_message.view(f"u{dtype.itemsize}")[-1] = _MARK[dtype.itemsize]
         return message
 
-    def sent(self, most: int) -> Census:
-        """Return the census after a message of at ``most`` so many links."""
-        return self._replace(unsent=self.unsent[most:])
+    def sent(self, max_links: int) -> Census:
+        """Return the census after sending a message with at most ``max_links`` links."""
+        return self._replace(unsent=self.unsent[max_links:])
 
-    def updated(self, heard: Sequence[Report]) -> Census:
+    def updated(self, neighbour_reports: Sequence[Report]) -> Census:
         """Return the census with the links that neighbours report for the same change."""
-        reported = [report.silent for report in heard if report.changed == self.changed]
-        new = np.setdiff1d(np.concatenate((self.silent, *reported)), self.silent)
-        return self._replace(silent=np.union1d(self.silent, new), unsent=np.union1d(self.unsent, new))
+        reported_links = [report.silent for report in neighbour_reports if report.changed == self.changed]
+        new_links = np.setdiff1d(np.concatenate((self.silent, *reported_links)), self.silent)
+        return self._replace(silent=np.union1d(self.silent, new_links), unsent=np.union1d(self.unsent, new_links))
 
-    def end(self, diameter: int, most: int) -> int:
-        """Return the round after which all know the same; a later one if this rank cannot be sure by then."""
-        return max(self.changed + diameter, self.joined) + 2 * diameter + -(-len(self.silent) // most)
+    def end(self, diameter: int, max_links: int) -> int:
+        """Return the round after which all ranks know the same links, or a later one if this rank joined late."""
+        return max(self.changed + diameter, self.joined) + 2 * diameter + -(-len(self.silent) // max_links)
 
 
 def capacity(shape: tuple[int, int], dtype: np.dtype[Any]) -> int:
-    """Return how many links a message of that shape holds; below 1 it is too short for a census."""
+    """Return the number of links that fit into a message. Below 1, the message is too short for a census."""
     return min((shape[0] * shape[1] - 1) * dtype.itemsize // _WORD.itemsize - 1, _MOST)
 
 
-def reports(inbox: Inbox, round: int, links: int) -> tuple[Mask, list[Report]]:
-    """Return (k,) which messages are of a census, and what they say.
+def reports(inbox: Inbox, round: int, link_count: int) -> tuple[Mask, list[Report]]:
+    """Return a mask (k,) of the messages that belong to a census, and their reports.
 
-    One that names a round after this ``round``, or none of the graph's ``links``, is ignored in that respect.
+    A report of a change after this ``round`` is dropped, and so is any index that is not below the number of
+    ``link_count``.
     """
-    flat = inbox.flat[1:]
-    size, most = flat.itemsize, capacity((1, flat.shape[1]), flat.dtype)
-    marked: Mask = (flat[:, -1].copy().view(f"u{size}") == _MARK[size]) & (inbox.age >= 0)
-    words = [flat[row, : 1 + most].copy().view(_WORD)[: 1 + most].astype(np.int64) for row in np.flatnonzero(marked)]
-    said = [(int(row[0]), row[1:] - 1) for row in words if row[0] <= round]
-    return marked, [Report(changed, named[(named >= 0) & (named < links)]) for changed, named in said]
+    flat_messages = inbox.flat[1:]
+    item_size, max_links = flat_messages.itemsize, capacity((1, flat_messages.shape[1]), flat_messages.dtype)
+    is_census: Mask = (flat_messages[:, -1].copy().view(f"u{item_size}") == _MARK[item_size]) & (inbox.age >= 0)
+    words = [
+        flat_messages[row, : 1 + max_links].copy().view(_WORD)[: 1 + max_links].astype(np.int64)
+        for row in np.flatnonzero(is_census)
+    ]
+    contents = [(int(row[0]), row[1:] - 1) for row in words if row[0] <= round]
+    return is_census, [
+        Report(change_round, link_indices[(link_indices >= 0) & (link_indices < link_count)])
+        for change_round, link_indices in contents
+    ]

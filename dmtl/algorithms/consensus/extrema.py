@@ -1,4 +1,4 @@
-"""Maximum and minimum over all ranks, exact and with the same bits everywhere."""
+"""The maximum and the minimum over all ranks, which are exact and bitwise equal on every rank."""
 
 from __future__ import annotations
 
@@ -12,49 +12,49 @@ __all__ = ["Largest", "Least"]
 
 
 class Largest(NamedTuple):
-    """Numbers that become the maxima over all ranks, each by itself; for minima, negate them.
+    """The state of max-consensus: numbers that become the elementwise maxima over all ranks. Negate them for minima.
 
-    Round: x <- max(x, x_j). After as many rounds as the diameter x is the maximum on all ranks, without rounding. Order
-    and repetition of messages have no effect, so a lost message only costs rounds.
+    A round computes x <- max(x, x_j). After as many rounds as the diameter x is the maximum on all ranks, without
+    rounding. Order and repetition of messages have no effect, so a lost message only costs rounds.
 
     Cortes, "Distributed algorithms for reaching consensus on general functions", Automatica 44, 2008.
     """
 
     x: Vec
-    """(q,) the vector that is sent"""
+    """(q,) The vector that is sent."""
     done: int = 0
-    """rounds completed"""
+    """The number of completed rounds."""
 
     def updated(self, messages: Mat, valid: Mask) -> Largest:
         """Return the state after a round with the neighbours' numbers (k, q)."""
-        received = np.where(valid[:, None], messages, -np.inf).max(axis=0, initial=-np.inf)
-        return Largest(np.maximum(self.x, received), self.done + 1)
+        neighbour_maxima = np.where(valid[:, None], messages, -np.inf).max(axis=0, initial=-np.inf)
+        return Largest(np.maximum(self.x, neighbour_maxima), self.done + 1)
 
     def complete(self, diameter: int) -> bool:
-        """Return whether ``x`` is the maximum; true at the start for a single rank."""
+        """Return whether ``x`` is the maximum. For a single rank, that is true from the start."""
         return self.done >= diameter
 
 
 class Least(NamedTuple):
-    """The minimum of one number per rank, with the rank that has it and a vector of that rank.
+    """The state of min-consensus on one number per rank. It also carries the winning rank and a vector of that rank.
 
-    Round: the smallest of the local and the neighbours' pairs (value, rank), by value and then by rank. After as many
-    rounds as the diameter all ranks have the same one, bit for bit. So they may branch on it, while averages agree up
-    to rounding only. Values have to be finite, because other messages are invalid. Ranks are exact in float32 up to
-    2^24.
+    A round keeps the smallest of the local and the neighbours' pairs (value, rank), compared by value and then by rank.
+    After as many rounds as the diameter all ranks have the same pair, bit for bit. So they may branch on that pair,
+    whereas averages agree up to rounding only. Values have to be finite, because other messages are invalid. Ranks are
+    exact in float32 up to 2^24.
 
-    Max-consensus in another order: Cortes, "Distributed algorithms for reaching consensus on general functions",
-    Automatica 44, 2008.
+    This is max-consensus with another ordering: Cortes, "Distributed algorithms for reaching consensus on general
+    functions", Automatica 44, 2008.
     """
 
     x: Vec
-    """(2 + q,) the vector that is sent: value, rank, and the vector of that rank"""
+    """(2 + q,) The vector that is sent: the smallest value so far, its rank, and the vector of that rank."""
     done: int = 0
-    """rounds completed"""
+    """The number of completed rounds."""
 
     @classmethod
     def start(cls, value: float, rank: int, vector: Vec) -> Least:
-        """Return the state before the first round; ``vector`` (q,) goes with the value, in the type of messages."""
+        """Return the initial state. The ``vector`` (q,) accompanies the value, and has the dtype of messages."""
         return cls(np.concatenate((np.array([value, rank], vector.dtype), vector)))
 
     @property
@@ -64,12 +64,12 @@ class Least(NamedTuple):
 
     def updated(self, messages: Mat, valid: Mask) -> Least:
         """Return the state after a round with the neighbours' vectors (k, 2 + q)."""
-        best = self.x
+        smallest_row = self.x
         for row in messages[valid]:
-            if (row[0], row[1]) < (best[0], best[1]):
-                best = row
-        return Least(best.copy(), self.done + 1)
+            if (row[0], row[1]) < (smallest_row[0], smallest_row[1]):
+                smallest_row = row
+        return Least(smallest_row.copy(), self.done + 1)
 
     def complete(self, diameter: int) -> bool:
-        """Return whether it is the minimum over all ranks; true at the start for a single rank."""
+        """Return whether ``x`` holds the minimum over all ranks. For a single rank, that is true from the start."""
         return self.done >= diameter

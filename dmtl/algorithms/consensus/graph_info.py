@@ -1,4 +1,4 @@
-"""What a method may know of the graph before round 0: numbers that every rank computes, with equal results."""
+"""Properties of the graph that a method may use before round 0. Every rank computes them, with equal results."""
 
 from __future__ import annotations
 
@@ -22,40 +22,40 @@ from dmtl.network.weights import Graph, couplings_of, eccentricity, metropolis
 __all__ = ["CentralMethod", "GraphInfo", "GraphMethod", "graph_info"]
 
 _LARGE = 300
-"""ranks above which bounds replace the diameter and the lowest eigenvalue"""
+"""Above this number of ranks, bounds replace the exact diameter and the smallest eigenvalue."""
 
 
 @dataclass(frozen=True, eq=False)
 class GraphInfo:
-    """Numbers of a connected, undirected graph, each computed when a method first asks for it."""
+    """Properties of a connected, undirected graph, each computed when a method first needs it."""
 
     topology: Topology
     changes: bool = False
-    """whether a link may be inactive in some round, or a rank join later"""
+    """Whether a link may be inactive in some round, or a rank may join later."""
     dtype: str = "float64"
-    """of the messages"""
+    """The number type of the messages."""
     is_attacked: bool = False
-    """whether some rank may withhold its messages, so that no average is exact"""
+    """Whether some rank may withhold its messages, so that no average is exact."""
 
     @cached_property
     def ranks(self) -> int:
-        """Number of ranks."""
+        """The number of ranks."""
         return self.topology.size
 
     @property
     def members(self) -> Sequence[int]:
-        """The numbers that its ranks have in the run: others than here, if they are the survivors of a death."""
+        """The number that each node has as a rank of the run. They differ if this is a graph of surviving ranks."""
         return self.topology.members.tolist() if isinstance(self.topology, Survivors) else range(self.ranks)
 
     @cached_property
     def diameter(self) -> int:
-        """Rounds in which a message reaches every rank; up to twice as many on a large graph."""
+        """The number of rounds in which a message reaches every rank. On a large graph it may be up to twice that."""
         links = self.topology.mixing.links
         return eccentricity(links, range(self.ranks)) if self.ranks <= _LARGE else 2 * eccentricity(links, [0])
 
     @cached_property
     def roots(self) -> tuple[float, ...]:
-        """One for each round of an exact average."""
+        """The step parameter of each round of an exact average; see ``averaging_roots``."""
         roots = averaging_roots(self.laplacian(np.ones(len(self.edges))), self.dtype)
         return stabilise_roots(roots) if self.is_attacked else roots
 
@@ -65,38 +65,40 @@ class GraphInfo:
 
     @cached_property
     def edges(self) -> NDArray[np.int64]:
-        """(m, 2) links (s, t), s < t."""
+        """The edges (m, 2), as pairs (s, t) with s < t."""
         return self.topology.mixing.links.pairs
 
     @cached_property
     def couplings(self) -> Vec:
-        """(m,) the graph's own edge weights, 1 where it has none."""
+        """The graph's own edge weights (m,), which are 1 if it has none."""
         return np.array(couplings_of(self.topology.given, self.edges.tolist()), np.float64)
 
     @cached_property
     def mixing(self) -> Vec:
-        """(m,) the mixing weight of each link, the mean of its two directions."""
-        links, values, _ = self.topology.mixing
-        back = values[np.lexsort((links.target, links.source))]
-        return ((values + back) / 2)[links.target < links.source]
+        """The mixing weight (m,) of each edge, averaged over its two directions."""
+        links, weights, _ = self.topology.mixing
+        reverse_weights = weights[np.lexsort((links.target, links.source))]
+        return ((weights + reverse_weights) / 2)[links.target < links.source]
 
     @cached_property
     def lowest(self) -> float:
-        """Smallest eigenvalue of the mixing weights, if these are symmetric; up to 0.02 less on a large graph."""
-        # Rounded, because eigenvalues differ in their last bits between machines.
+        """The smallest eigenvalue of the symmetric mixing matrix. On a large graph it may be up to 0.02 too low."""
+        # The result is rounded, because eigenvalues differ in their last bits between machines.
         if self.ranks <= _LARGE:
             return round(float(np.linalg.eigvalsh(self.topology.matrix)[0]), 9)
         from scipy.sparse import csr_array, diags_array
         from scipy.sparse.linalg import eigsh
 
-        links, values, own = self.topology.mixing
-        if not values.any():
+        links, weights, self_weights = self.topology.mixing
+        if not weights.any():
             return 1.0
-        rest = diags_array(1 - own) - csr_array((values, links.source, links.start), (self.ranks, self.ranks))
-        start = np.random.default_rng(0).standard_normal(self.ranks)
-        largest = float(eigsh(rest, 1, which="LA", v0=start, tol=1e-3)[0][0])
-        gershgorin = 2 * float(own.min()) - 1
-        return max(gershgorin, round(round(1 - largest, 9) - 0.01, 2))
+        mixing_laplacian = diags_array(1 - self_weights) - csr_array(
+            (weights, links.source, links.start), (self.ranks, self.ranks)
+        )
+        start_vector = np.random.default_rng(0).standard_normal(self.ranks)
+        top_eigenvalue = float(eigsh(mixing_laplacian, 1, which="LA", v0=start_vector, tol=1e-3)[0][0])
+        gershgorin = 2 * float(self_weights.min()) - 1
+        return max(gershgorin, round(round(1 - top_eigenvalue, 9) - 0.01, 2))
 
 
 class GraphMethod(Method):
@@ -106,14 +108,14 @@ class GraphMethod(Method):
 
     @abstractmethod
     def on_graph(self, info: GraphInfo) -> Algorithm[Any]:
-        """The algorithm for that graph."""
+        """Return the algorithm for the graph that ``info`` describes."""
 
     def _bind_to_graph(self, info: GraphInfo) -> Algorithm[Any]:
         return self.on_graph(info)
 
 
 class CentralMethod(Method):
-    """A method that sees the data of all tasks, for comparison: all of them run in one process."""
+    """A baseline method that sees the data of all tasks, which therefore run in one process."""
 
     __slots__ = ()
 
@@ -121,15 +123,15 @@ class CentralMethod(Method):
 
     @abstractmethod
     def with_tasks(self, tasks: Sequence[Task], info: GraphInfo) -> Sequence[Algorithm[Any]]:
-        """The algorithm of each rank."""
+        """Return the algorithm of each rank, given the tasks of all ranks."""
 
     def exposure(self) -> str:
-        """Return what false data do."""
+        """Return the warning that false data affect every model."""
         return "sees the data of all ranks: malicious messages change nothing, and false data affect every model."
 
 
 def graph_info(graph: Graph, mixing: NDArray[np.float64] | None = None, changes: bool = False) -> GraphInfo:
-    """Return the numbers of a connected, undirected graph with the nodes 0 .. n-1.
+    """Return the ``GraphInfo`` of a connected, undirected graph with the nodes 0 to n - 1.
 
     ``mixing`` (n, n) are its mixing weights, by default 'metropolis'.
     """

@@ -1,4 +1,4 @@
-"""A question to all ranks, which they answer together: the largest of their numbers, or the mean."""
+"""The reduction of one number per rank to its maximum or its mean, with a result that is equal on all ranks."""
 
 from __future__ import annotations
 
@@ -15,68 +15,74 @@ from dmtl.core.types import Inbox
 __all__ = ["VOTE", "Question", "Reach", "vote"]
 
 VOTE = 0.25
-"""largest size of a vote: a loss that changes by more than about a quarter has no more say. Exact in any precision."""
+"""The largest magnitude of a vote, so that a loss that changes by more than about a quarter has no more influence.
+
+The number is exact in any precision.
+"""
 
 _FEW = 1e-6
-"""share of ranks that is none"""
+"""The lower bound on the share of ranks that have a number, which prevents a division by 0."""
 _MOST = 1e10
-"""stands for larger numbers, because a message with an infinite one is invalid"""
+"""This replaces larger numbers, because a message with an infinite number is invalid."""
 _HUGE = 1e300
 
 
-def vote(loss: float, before: float, most: float = VOTE) -> float:
-    """Return log(loss / before), at most ``most`` in size; NaN counts as the largest loss."""
-    now, then = np.log(np.clip(np.nan_to_num([loss, before], nan=_HUGE), 1 / _HUGE, _HUGE))
-    return float(np.clip(now - then, -most, most))
+def vote(loss: float, reference_loss: float, max_magnitude: float = VOTE) -> float:
+    """Return log(``loss`` / ``reference_loss``), clipped to the magnitude ``max_magnitude``.
+
+    NaN counts as the largest loss.
+    """
+    log_loss, log_reference = np.log(np.clip(np.nan_to_num([loss, reference_loss], nan=_HUGE), 1 / _HUGE, _HUGE))
+    return float(np.clip(log_loss - log_reference, -max_magnitude, max_magnitude))
 
 
 class Reach(NamedTuple):
-    """How the ranks of a graph find an answer; without neighbours each rank answers alone."""
+    """The graph's parameters for the reduction in a ``Question``. The defaults are for a rank without neighbours."""
 
     diameter: int = 0
-    """rounds in which a message reaches every rank"""
+    """The number of rounds in which a message reaches every rank."""
     roots: tuple[float, ...] = ()
-    """those of an exact average, for a mean; empty if the largest number is the answer"""
+    """The roots of an exact average if the answer is a mean, or empty if the answer is the maximum."""
 
 
 class Question(NamedTuple):
-    """One number in each message, for as many rounds as the graph needs.
+    """The state of a reduction of one number per rank. Each message holds one number, for as many rounds as needed.
 
-    A mean is averaged exactly, and so is the share of ranks that have a number. These averages differ between ranks in
-    their last bits, and the largest of them does not. So the answer has the same bits on all ranks, which may branch on
-    it.
+    For a mean, the ranks first average their numbers exactly, and then the share of ranks that have a number. These
+    averages differ between ranks in their last bits, so the ranks finally take the maximum of their quotients. The
+    answer is therefore bitwise equal on all ranks, which may branch on it.
     """
 
     sum: Averaging
-    """(1,) the numbers"""
+    """(1,) The average of the ranks' numbers."""
     known: Averaging
-    """(1,) 1 on a rank that has one"""
+    """(1,) The average of an indicator that is 1 on each rank that has a number."""
     most: Largest
-    """(1,) the answer so far"""
+    """(1,) The running maximum, which becomes the answer."""
 
     @classmethod
-    def begun(cls, value: float, known: bool, dtype: DTypeLike) -> Question:
-        """Return the question with this rank's number; ``known``: whether it has one."""
-        own = np.array([min(value, _MOST)], dtype)
-        return cls(Averaging(own), Averaging(np.array([float(known)], dtype)), Largest(own))
+    def begun(cls, value: float, has_value: bool, dtype: DTypeLike) -> Question:
+        """Return the initial state with this rank's ``value``. ``has_value`` says whether the rank has a value."""
+        local_value = np.array([min(value, _MOST)], dtype)
+        return cls(Averaging(local_value), Averaging(np.array([float(has_value)], dtype)), Largest(local_value))
 
     def number(self, reach: Reach) -> float:
-        """Return what this rank sends."""
-        parts = (self.sum, self.known)
-        return number(next((part.x for part in parts if not part.complete(reach.roots)), self.most.x)[0])
+        """Return the number that this rank sends in the current round."""
+        averages = (self.sum, self.known)
+        return number(next((average.x for average in averages if not average.complete(reach.roots)), self.most.x)[0])
 
     def updated(self, inbox: Inbox, reach: Reach) -> Question:
-        """Return the question after a round."""
-        received, valid, roots = inbox.messages[:, 0, :1], inbox.valid, reach.roots
+        """Return the state after a round with the messages in ``inbox``."""
+        numbers, valid, roots = inbox.messages[:, 0, :1], inbox.valid, reach.roots
         if not self.sum.complete(roots):
-            return self._replace(sum=self.sum.updated(received, valid, roots))
+            return self._replace(sum=self.sum.updated(numbers, valid, roots))
         if self.known.complete(roots):
-            return self._replace(most=self.most.updated(received, valid))
-        known = self.known.updated(received, valid, roots)
-        mean = self.sum.x / np.maximum(known.x, _FEW) if known.complete(roots) else self.most.x
-        return self._replace(known=known, most=Largest(np.minimum(mean, _MOST).astype(mean.dtype)))
+            return self._replace(most=self.most.updated(numbers, valid))
+        share_averaging = self.known.updated(numbers, valid, roots)
+        mean = self.sum.x / np.maximum(share_averaging.x, _FEW) if share_averaging.complete(roots) else self.most.x
+        return self._replace(known=share_averaging, most=Largest(np.minimum(mean, _MOST).astype(mean.dtype)))
 
     def answer(self, reach: Reach) -> float | None:
-        """Return the answer; None: not yet."""
-        averaged = self.sum.complete(reach.roots) and self.known.complete(reach.roots)
-        return number(self.most.x[0]) if averaged and self.most.complete(reach.diameter) else None
+        """Return the result of the reduction, or None if it needs more rounds."""
+        is_averaged = self.sum.complete(reach.roots) and self.known.complete(reach.roots)
+        return number(self.most.x[0]) if is_averaged and self.most.complete(reach.diameter) else None

@@ -14,20 +14,20 @@ __all__ = ["Tracking"]
 class Tracking(NamedTuple):
     """An estimate of the average of all ranks' current vectors.
 
-    Round: s_k <- s_k + sum_l w_kl (s_l - s_k) + q_k+ - q_k, with s = q at the start. The sum of s over the ranks is
-    that of q in every round, for symmetric weights and no lost message. In each round the distance from the average,
-    over all ranks, is multiplied by sigma and grows by at most the change of q, sigma the second largest absolute
-    eigenvalue of the weights: it goes to 0 if q converges. A missing message counts as the local estimate; if it is
-    missing at only one end of a link, the sum stays wrong.
-    A proximal map of a tracked sum may cycle on slow graphs: use ``Averaging`` there.
+    A round computes s_k <- s_k + sum_l w_kl (s_l - s_k) + q_k+ - q_k, with s = q at the start. The sum of s over the
+    ranks is that of q in every round, for symmetric weights and no lost message. In each round the distance from the
+    average, over all ranks, is multiplied by sigma and grows by at most the change of q, where sigma is the second
+    largest absolute eigenvalue of the weights. So the distance goes to 0 if q converges. A missing message counts as
+    the local estimate; if it is missing at only one end of a link, the sum stays wrong. A proximal map of a tracked sum
+    may cycle on slow graphs: use ``Averaging`` there.
 
     Zhu and Martinez, "Discrete-time dynamic average consensus", Automatica 46, 2010.
     """
 
     s: Vec
-    """(q,) the estimate, which is sent"""
+    """(q,) The estimate of the average, which is sent."""
     q: Vec
-    """(q,) the local vector that it contains"""
+    """(q,) The latest local vector that the estimate contains."""
 
     @classmethod
     def start(cls, q: Vec) -> Tracking:

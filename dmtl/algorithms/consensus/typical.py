@@ -1,4 +1,4 @@
-"""A largest number that a minority cannot choose."""
+"""A maximum without outliers, which a minority of the ranks cannot control."""
 
 from __future__ import annotations
 
@@ -8,15 +8,22 @@ from math import inf, isnan
 __all__ = ["SPREAD", "largest_typical"]
 
 SPREAD = 4.0
-"""times the median above which a number is an outlier: a square of twice the usual size"""
+"""A number above this multiple of the median is an outlier. For squares, that means twice the usual size."""
 
 
 def largest_typical(numbers: Iterable[float]) -> float:
     """Return the largest of the ranks' ``numbers`` that is at most ``SPREAD`` times their lower median.
 
-    A number that is not above 0 abstains, and the result is 0 if all do. NaN counts as infinite. If fewer than half of
-    the others are false, the median lies between two honest numbers. So the result is at least the least honest number
-    and at most ``SPREAD`` times the largest. Without outliers it is the plain maximum.
+    Numbers that are not above 0 are ignored, and the result is 0 if none remains. NaN counts as infinite. If fewer than
+    half of the remaining numbers are false, the median lies between two honest numbers. So the result is at least the
+    smallest honest number and at most ``SPREAD`` times the largest. Without outliers it is the plain maximum.
     """
-    said = sorted(inf if isnan(number) else number for number in numbers if not number <= 0)
-    return max((number for number in said if number <= SPREAD * said[(len(said) - 1) // 2]), default=0.0)
+    positive_numbers = sorted(inf if isnan(number) else number for number in numbers if not number <= 0)
+    return max(
+        (
+            number
+            for number in positive_numbers
+            if number <= SPREAD * positive_numbers[(len(positive_numbers) - 1) // 2]
+        ),
+        default=0.0,
+    )

@@ -7,5 +7,5 @@ from typing import TYPE_CHECKING
 from dmtl.algorithms.local_steps import steps
 from dmtl.core.lazy import lazy
 
-if not TYPE_CHECKING:  # in the first release this path was the module ``steps``
+if not TYPE_CHECKING:  # In the first release, this path was the module ``steps``.
     __getattr__, __dir__, __all__ = lazy(__name__, {}, steps=steps.__all__)

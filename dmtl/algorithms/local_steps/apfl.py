@@ -20,13 +20,13 @@ class State(NamedTuple):
     """The mixture, its personal part and the shared model."""
 
     x: Vec
-    """(d,) the mixture alpha v + (1 - alpha) w: the model"""
+    """(d,) The model, which is the mixture alpha v + (1 - alpha) w of the personal part and the shared model w."""
     v: Vec
-    """(d,) the personal part"""
+    """(d,) The personal part."""
     psi: Vec
-    """(d,) the shared model after local training: sent"""
+    """(d,) The shared model after local training, which is sent."""
     alpha: float
-    """the share of the personal part"""
+    """The share of the personal part."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,19 +87,21 @@ class APFL(Algorithm[State]):
         return {"share": state.alpha}
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Average the shared models, then train both and the share for the next round."""
+        """Average the shared models, then train both models and the share for the next round."""
         return self._train(state.v, mix(), state.alpha, task, view, 1)
 
     def _train(self, v: Vec, w: Vec, alpha: float, task: Task, view: View, round_offset: int) -> State:
         rng = view.batch(round_offset)
-        now = view.round + round_offset
-        count = steps_of(task, view, self.epochs, self.steps)
-        mu, difference = step_size(self.step_size, now, task), v - w
-        if length := float(difference @ difference):
+        target_round = view.round + round_offset
+        step_count = steps_of(task, view, self.epochs, self.steps)
+        mu, difference = step_size(self.step_size, target_round, task), v - w
+        if squared_distance := float(difference @ difference):
             slope = float(task.grad(w + alpha * difference, rng) @ difference)
-            alpha = float(np.clip(alpha - mu * slope / length, 0, 1))
+            alpha = float(np.clip(alpha - mu * slope / squared_distance, 0, 1))
         mu = shorter(mu, self.strength)
-        for _ in range(count):
+        for _ in range(step_count):
             v = v - mu * (alpha * task.grad(w + alpha * (v - w), rng) + self.strength * (v - w))
-        shared = descent(task.grad, w, rng, common_step(self.step_size, now, task, self.smoothness), count)
-        return State(w + alpha * (v - w), v, shared, alpha)
+        shared_model = descent(
+            task.grad, w, rng, common_step(self.step_size, target_round, task, self.smoothness), step_count
+        )
+        return State(w + alpha * (v - w), v, shared_model, alpha)

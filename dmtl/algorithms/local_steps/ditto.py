@@ -1,4 +1,4 @@
-"""Ditto: a personal model beside the shared one, which pulls it."""
+"""Ditto, in which each rank learns a personal model that is pulled towards the shared model."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ __all__ = ["Ditto", "State"]
 
 
 class State(NamedTuple):
-    """The personal model, and the shared one."""
+    """The personal model and the shared model."""
 
     x: Vec
-    """(d,) v, the personal model"""
+    """(d,) The personal model v."""
     psi: Vec
-    """(d,) the shared model after local training: sent"""
+    """(d,) The shared model after local training, which is sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,13 +81,15 @@ class Ditto(Algorithm[State]):
         return (state.psi,)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Average the shared models, then train both for the next round."""
+        """Average the shared models, then train the personal and the shared model for the next round."""
         return self._train(state.x, mix(), task, view, 1)
 
     def _train(self, v: Vec, w: Vec, task: Task, view: View, round_offset: int) -> State:
         rng = view.batch(round_offset)
-        now = view.round + round_offset
-        count = steps_of(task, view, self.epochs, self.steps)
-        mu = shorter(step_size(self.step_size, now, task), self.strength)
-        v = descent(near(task, w, self.strength), v, rng, mu, count)
-        return State(v, descent(task.grad, w, rng, common_step(self.step_size, now, task, self.smoothness), count))
+        target_round = view.round + round_offset
+        step_count = steps_of(task, view, self.epochs, self.steps)
+        mu = shorter(step_size(self.step_size, target_round, task), self.strength)
+        v = descent(near(task, w, self.strength), v, rng, mu, step_count)
+        return State(
+            v, descent(task.grad, w, rng, common_step(self.step_size, target_round, task, self.smoothness), step_count)
+        )

@@ -17,14 +17,14 @@ __all__ = ["DPFL", "State", "chosen"]
 
 
 class State(NamedTuple):
-    """Model, trained model and partners."""
+    """The model, the trained model and the partners."""
 
     x: Vec
-    """(d,) the average with the partners: the model"""
+    """(d,) The model, which is the average with the partners."""
     psi: Vec
-    """(d,) after local training: sent"""
+    """(d,) The model after local training, which is sent."""
     partners: Mask
-    """(k_in,) which neighbours it averages with"""
+    """(k_in,) A mask of the neighbours with which this rank averages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ class DPFL(Algorithm[State]):
     Update: every ``period`` rounds C_k = {}, and then greedily, as long as the loss on the held-out rows falls,
     C_k+ = C_k + the neighbour l with which the mean of psi_k and all psi_j, j in C_k + l, has the smallest loss;
     x_k+ = mean of psi_k and psi_l, l in C_k;  psi_k+ = x_k+ after local steps on f_k.
-    A neighbour may help only beside others, or not beside them, so it is judged together with the partners so far.
+    Whether a neighbour helps can depend on the other partners, so it is judged together with the partners so far.
     Rows are held out by default, 30 % of the training rows. A rank that has none, because its task is small, cannot
     judge and averages with all. The screen averages the partners, so the method works with every screen, and a
     malicious model is used only if it lowers the loss on the held-out rows.
@@ -87,24 +87,31 @@ class DPFL(Algorithm[State]):
         partners = state.partners
         if task.held_out_rows and view.round % self.period == 0:
             partners = chosen(task, state.psi, inbox.messages[:, 0], inbox.valid, self.budget)
-        there = partners & inbox.valid
-        weights = np.append(True, there) / (1 + there.sum())
-        mix.use(inbox.messages, there, weights.astype(view.weights.dtype))
+        is_present_partner = partners & inbox.valid
+        weights = np.append(True, is_present_partner) / (1 + is_present_partner.sum())
+        mix.use(inbox.messages, is_present_partner, weights.astype(view.weights.dtype))
         return self._train(mix(), partners, task, view, 1)
 
     def _train(self, x: Vec, partners: Mask, task: Task, view: View, round_offset: int) -> State:
         return State(x, Training(self.step_size, self.epochs, self.steps).after(x, task, view, round_offset), partners)
 
 
-def chosen(task: Task, own: Vec, models: Mat, valid: Mask, budget: int) -> Mask:
-    """Return which of ``models`` (k, d) to average with ``own`` (d,): the next best as long as the loss falls."""
-    partners, total = np.zeros(len(models), np.bool_), own
-    least = task.held_out_losses(own[None]).mean()
+def chosen(task: Task, local_model: Vec, models: Mat, valid: Mask, budget: int) -> Mask:
+    """Return a mask of the ``models`` (k, d) to average with the rank's own model (d,).
+
+    Up to ``budget`` partners are added greedily, for as long as the loss of the average on the held-out rows falls.
+    """
+    partners, model_sum = np.zeros(len(models), np.bool_), local_model
+    best_loss = task.held_out_losses(local_model[None]).mean()
     for size in range(2, budget + 2):
-        left = np.flatnonzero(valid & ~partners)
-        losses = task.held_out_losses((total + models[left]) / size).mean(axis=1)
-        if not np.min(losses, initial=np.inf) < least:
+        candidates = np.flatnonzero(valid & ~partners)
+        losses = task.held_out_losses((model_sum + models[candidates]) / size).mean(axis=1)
+        if not np.min(losses, initial=np.inf) < best_loss:
             break
-        best = int(np.argmin(losses))
-        least, total, partners[left[best]] = losses[best], total + models[left[best]], True
+        best_index = int(np.argmin(losses))
+        best_loss, model_sum, partners[candidates[best_index]] = (
+            losses[best_index],
+            model_sum + models[candidates[best_index]],
+            True,
+        )
     return partners

@@ -20,11 +20,11 @@ class State(NamedTuple):
     """The model, the trained model and the weights."""
 
     x: Vec
-    """(d,) between the local model and the average: the model"""
+    """(d,) The model, which lies between the local model and the average."""
     psi: Vec
-    """(d,) after local training: sent"""
+    """(d,) The model after local training, which is sent."""
     weights: Vec
-    """(d,) the share of the average in each parameter"""
+    """(d,) The share of the average in each parameter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,20 +84,24 @@ class FedALA(Algorithm[State]):
         return {"weight": float(state.weights.mean())}
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Learn what to take from the average, then train for the next round."""
-        local, mean = state.psi, mix()
-        starts = [layer.where.start for layer in task.layers.values()]
-        learned = slice(starts[-self.layers :][0] if starts else 0, None)
+        """Learn the share of the average in each parameter, then train for the next round."""
+        local_model, mean = state.psi, mix()
+        layer_starts = [layer.where.start for layer in task.layers.values()]
+        weighted_slice = slice(layer_starts[-self.layers :][0] if layer_starts else 0, None)
         mu, rng = shorter(step_size(self.step_size, view.round + 1, task), self.strength), view.batch(1)
-        x, low, high = local + state.weights * (mean - local), np.minimum(local, mean), np.maximum(local, mean)
+        x, low, high = (
+            local_model + state.weights * (mean - local_model),
+            np.minimum(local_model, mean),
+            np.maximum(local_model, mean),
+        )
         gradient = near(task, mean, self.strength)
         for _ in range(self.weight_steps):
-            x[learned] = np.clip(x - mu * gradient(x, rng), low, high)[learned]
-        difference = mean - local
-        weights = np.divide(x - local, difference, out=state.weights.copy(), where=difference != 0)
+            x[weighted_slice] = np.clip(x - mu * gradient(x, rng), low, high)[weighted_slice]
+        difference = mean - local_model
+        weights = np.divide(x - local_model, difference, out=state.weights.copy(), where=difference != 0)
         return self._train(x, mean, weights, task, view, 1)
 
     def _train(self, x: Vec, mean: Vec, weights: Vec, task: Task, view: View, round_offset: int) -> State:
         mu = shorter(step_size(self.step_size, view.round + round_offset, task), self.strength)
-        count = steps_of(task, view, self.epochs, self.steps)
-        return State(x, descent(near(task, mean, self.strength), x, view.batch(round_offset), mu, count), weights)
+        step_count = steps_of(task, view, self.epochs, self.steps)
+        return State(x, descent(near(task, mean, self.strength), x, view.batch(round_offset), mu, step_count), weights)

@@ -17,14 +17,14 @@ __all__ = ["FedAvgGossip", "State"]
 
 
 class State(NamedTuple):
-    """Model and trained model."""
+    """The model and the trained model."""
 
     x: Vec
-    """(d,) after averaging: the model"""
+    """(d,) The model, after averaging."""
     psi: Vec
-    """(d,) after local training: sent"""
+    """(d,) The model after local training, which is sent."""
     moments: Moments = Moments(np.zeros(0), np.zeros(0), 0)
-    """what Adam knows of earlier gradients; it stays on its rank"""
+    """Adam's moment estimates, which are never sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ class FedAvgGossip(AdaptThenCombine[State]):
             if self.momentum:
                 raise ConfigError("'fedavg-gossip' has a momentum, and optimizer=adam its own. Leave momentum out.")
             if self.step_size is None:
-                object.__setattr__(self, "step_size", 0.001)  # it does not depend on the scale of the loss
+                object.__setattr__(self, "step_size", 0.001)  # Adam's step ignores the scale of the loss.
 
     def with_smoothness(self, smoothness: float) -> FedAvgGossip:
         """Return the method with the default step size for that Lipschitz constant."""
@@ -85,9 +85,9 @@ class FedAvgGossip(AdaptThenCombine[State]):
     def adapt(self, x: Vec, state: State | None, task: Task, view: View, ahead: int) -> State:
         """Take the local steps."""
         if self.optimizer == "adam":
-            known = Moments(np.zeros_like(x), np.zeros_like(x), 0) if state is None else state.moments
+            moments = Moments(np.zeros_like(x), np.zeros_like(x), 0) if state is None else state.moments
             mu = step_size(self.step_size, view.round + ahead, task)
-            count = steps_of(task, view, self.epochs, self.steps)
-            return State(x, *adam(task.grad, x, view.batch(ahead), mu, count, self.weight_decay, known))
+            step_count = steps_of(task, view, self.epochs, self.steps)
+            return State(x, *adam(task.grad, x, view.batch(ahead), mu, step_count, self.weight_decay, moments))
         training = Training(self.step_size, self.epochs, self.steps, self.momentum, self.weight_decay)
         return State(x, training.after(x, task, view, ahead))

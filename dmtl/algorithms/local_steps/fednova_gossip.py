@@ -17,26 +17,26 @@ from dmtl.core.types import Task, Vec, View
 __all__ = ["FedNovaGossip", "Normalised"]
 
 _ROUNDING = 1.001
-"""Rounding can lift an average of equal numbers above them, and the limit must not change such a run."""
+"""A margin on the limit of the steps, because rounding can lift an average of equal numbers slightly above them."""
 
 
 class Length(NamedTuple):
-    """How far a round goes."""
+    """The memory of FedNova's outer step, which is the effective number of local steps in a round."""
 
     tau: float
-    """the mean number of local steps nearby"""
+    """The average of the numbers of local steps of the nearby ranks."""
 
 
 @dataclass(frozen=True)
 class Normalised(Outer[Length]):
-    """An average of models that have all gone as many steps."""
+    """An outer step that averages models after rescaling their updates to the same number of local steps."""
 
     most_steps: float = MOST_STEPS
 
     opens: ClassVar[bool] = True
 
     def length(self, dim: int) -> int:
-        """Return d + 1."""
+        """Return d + 1, for the model and the number of steps tau."""
         return dim + 1
 
     def start(self, x: Vec, steps: int) -> Length:
@@ -44,12 +44,12 @@ class Normalised(Outer[Length]):
         return Length(float(steps))
 
     def message(self, memory: Length, inner: Inner) -> tuple[Vec, ...]:
-        """Return the model after tau steps of the mean length of its own, and tau."""
-        moved = inner.start + memory.tau / inner.steps * (inner.end - inner.start)
-        return (np.append(moved, moved.dtype.type(memory.tau)),)
+        """Return the model that tau local steps of average length would reach, with tau appended."""
+        rescaled_model = inner.start + memory.tau / inner.steps * (inner.end - inner.start)
+        return (np.append(rescaled_model, rescaled_model.dtype.type(memory.tau)),)
 
     def step(self, memory: Length, inner: Inner, mean: tuple[Vec, ...]) -> tuple[Vec, Length]:
-        """Return the averages of both; no message makes tau less than 1 or more than a rank may take."""
+        """Return the averaged model and the averaged tau, which is clipped to between 1 and ``most_steps``."""
         return mean[0][:-1], Length(float(np.clip(mean[0][-1], 1, self.most_steps)))
 
 
@@ -98,8 +98,8 @@ class FedNovaGossip(InnerOuter):
         return [Decision(METHOD + "most_steps", self.steps or self.epochs * run.batches, reason)]
 
     def outer(self, task: Task | None = None) -> Normalised:
-        """Return an average of normalised changes."""
-        if task is None or not self.most_steps:  # A loop of the user's takes as many steps as it likes.
+        """Return the outer step, which averages normalised updates."""
+        if task is None or not self.most_steps:  # A user's own loop may take any number of steps.
             return Normalised()
         return Normalised(self.most_steps * _ROUNDING)
 

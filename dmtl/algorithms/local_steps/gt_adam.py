@@ -59,7 +59,7 @@ class GTAdam(InnerOuter):
         check_training("gt-adam", 1, self.steps)
 
     def outer(self, task: Task | None = None) -> Tracking:
-        """Return averages of models and gradients."""
+        """Return the outer step, which averages models and tracked gradients."""
         return Tracking()
 
     def with_smoothness(self, smoothness: float) -> GTAdam:

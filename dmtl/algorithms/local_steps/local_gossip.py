@@ -1,4 +1,4 @@
-"""Local steps of AdamW, then an outer step with Nesterov momentum towards the average nearby."""
+"""Local steps of AdamW, then an outer step with Nesterov momentum towards the neighbours' average."""
 
 from __future__ import annotations
 
@@ -19,27 +19,29 @@ __all__ = ["LocalGossip", "Nesterov"]
 
 Optimizer = Literal["auto", "adamw", "sgd"]
 MOMENTUM, SAFE_MOMENTUM = 0.9, 0.4
-"""default beta on plain links, and on all others"""
+"""The default outer momentum on fixed, undirected links without coarse compression, and on all other links."""
 
 
 class Velocity(NamedTuple):
-    """What the outer step remembers."""
+    """The memory of the outer step with Nesterov momentum."""
 
     v: Vec
-    """(d,) the falling sum of earlier differences"""
+    """(d,) The momentum, which is an exponentially decaying sum of earlier outer gradients."""
     squares: Vec
-    """(d,) the average of the mean squares of Adam; (0,) where ranks keep their own"""
+    """(d,) The neighbours' average of Adam's mean squares, or (0,) if each rank keeps its own."""
     common: Vec
-    """(d,) each parameter after its last outer step; (0,) where that is where the inner steps start"""
+    """(d,) Each parameter's value after its last outer step, or (0,) if the inner steps start from that value."""
     drift: Vec
-    """(d,) c, the part of its drift from the others that the rank expects again; (0,) without a correction"""
+    """(d,) The part c of its drift from the others that the rank expects again, or (0,) without a correction."""
 
 
 @dataclass(frozen=True, slots=True)
 class Nesterov(Outer[Velocity]):
     """A step with Nesterov momentum from the last common point towards the average of the trained models.
 
-    With several ``parts`` a message has one of them, in turns, and the others go on as they are.
+    With several ``parts``, each message holds one part of the model in turn, and the other parts keep their local
+    values. ``adapts`` says whether the ranks average Adam's mean squares, and ``corrected`` is the share of the drift
+    that is cancelled.
     """
 
     outer_step: float
@@ -54,23 +56,31 @@ class Nesterov(Outer[Velocity]):
 
     @property
     def vectors(self) -> int:
-        """The model, and the mean squares of Adam if ranks have them in common."""
+        """The number of vectors in a message: the model, and Adam's mean squares if the ranks average them."""
         return 1 + self.adapts
 
     @property
     def by_coordinate(self) -> bool:
-        """Whether a message has the whole model, which stays as it is until the step."""
+        """Whether a message holds the whole model, and that model stays unchanged until the outer step."""
         return self.parts == 1 and not self.overlaps
 
     @property
     def stable_between(self) -> tuple[float, float]:
-        """The eigenvalues around 0 with which a correction is stable on quadratic losses; all without one."""
+        """The range around 0 of the mixing matrix's eigenvalues in which the correction is stable.
+
+        This holds for quadratic losses. Without a correction, the range is (-1, 1).
+        """
         if not self.corrected:
             return -1.0, 1.0
-        modes = np.linspace(-1, 1, 301)
-        unstable = np.flatnonzero(self._growth(modes) > 1 + 1e-9)
-        below, above = unstable[modes[unstable] <= 0], unstable[modes[unstable] >= 0]
-        return float(modes[below.max(initial=-1) + 1]), float(modes[above.min(initial=len(modes)) - 1])
+        eigenvalues = np.linspace(-1, 1, 301)
+        unstable_indices = np.flatnonzero(self._growth(eigenvalues) > 1 + 1e-9)
+        negative_indices, positive_indices = (
+            unstable_indices[eigenvalues[unstable_indices] <= 0],
+            unstable_indices[eigenvalues[unstable_indices] >= 0],
+        )
+        return float(eigenvalues[negative_indices.max(initial=-1) + 1]), float(
+            eigenvalues[positive_indices.min(initial=len(eigenvalues)) - 1]
+        )
 
     def length(self, dim: int) -> int:
         """Return the length of the longest part; raise ConfigError if there are more parts than parameters."""
@@ -79,10 +89,10 @@ class Nesterov(Outer[Velocity]):
         return -(-dim // self.parts)
 
     def start(self, x: Vec, steps: int) -> Velocity:
-        """Start at rest."""
-        known = self.parts > 1 or self.overlaps
-        squares, drift = (np.zeros_like(x if kept else x[:0]) for kept in (self.adapts, self.corrected))
-        return Velocity(np.zeros_like(x), squares, x if known else x[:0], drift)
+        """Return the initial memory, with a momentum of 0."""
+        stores_common_point = self.parts > 1 or self.overlaps
+        squares, drift = (np.zeros_like(x if is_needed else x[:0]) for is_needed in (self.adapts, self.corrected))
+        return Velocity(np.zeros_like(x), squares, x if stores_common_point else x[:0], drift)
 
     def offset(self, memory: Velocity) -> Vec | None:
         """Return a step against the expected drift."""
@@ -93,63 +103,72 @@ class Nesterov(Outer[Velocity]):
         return x if self.lookahead else x - self.outer_step * self.momentum * memory.v
 
     def squares(self, memory: Velocity) -> Vec:
-        """Return the average of the mean squares."""
+        """Return the neighbours' average of Adam's mean squares."""
         return memory.squares
 
     def message(self, memory: Velocity, inner: Inner) -> tuple[Vec, ...]:
-        """Return the trained model, and the mean squares; or this round's part of them, filled up with a 0."""
-        whole = (inner.end, inner.squares) if len(inner.squares) else (inner.end,)
+        """Return the trained model and any shared mean squares, or only this round's part of each, padded with 0."""
+        vectors = (inner.end, inner.squares) if len(inner.squares) else (inner.end,)
         if self.parts == 1:
-            return whole
-        here, length = self._part(inner), self.length(len(inner.end))
-        return tuple([np.pad(vector[here], (0, length - (here.stop - here.start))) for vector in whole])
+            return vectors
+        part_slice, length = self._part(inner), self.length(len(inner.end))
+        return tuple(
+            [np.pad(vector[part_slice], (0, length - (part_slice.stop - part_slice.start))) for vector in vectors]
+        )
 
     def step(self, memory: Velocity, inner: Inner, mean: tuple[Vec, ...]) -> tuple[Vec, Velocity]:
-        """Take the step, for this round's part."""
-        before = memory.common if len(memory.common) else inner.start
+        """Take the outer step on this round's part of the model, and return the new model and memory."""
+        previous_point = memory.common if len(memory.common) else inner.start
         squares = memory.squares
         if self.parts == 1:
-            x, v = self._move(before, memory.v, mean[0])
+            x, v = self._move(previous_point, memory.v, mean[0])
             squares = np.maximum(mean[1], LEAST * inner.squares) if self.adapts else squares
             drift = self.corrected * (memory.drift + inner.end - mean[0]) if self.corrected else memory.drift
             return x, Velocity(v, squares, x if len(memory.common) else memory.common, drift)
-        here = self._part(inner)
-        means = [vector[: here.stop - here.start] for vector in mean]
-        moved, v = self._move(before[here], memory.v[here], means[0])
+        part_slice = self._part(inner)
+        means = [vector[: part_slice.stop - part_slice.start] for vector in mean]
+        new_part, v = self._move(previous_point[part_slice], memory.v[part_slice], means[0])
         if self.adapts:
-            squares = _replace_part(inner.squares, here, np.maximum(means[1], LEAST * inner.squares[here]))
-        after = Velocity(_replace_part(memory.v, here, v), squares, _replace_part(before, here, moved), memory.drift)
-        return _replace_part(inner.end, here, moved), after
+            squares = _replace_part(inner.squares, part_slice, np.maximum(means[1], LEAST * inner.squares[part_slice]))
+        new_memory = Velocity(
+            _replace_part(memory.v, part_slice, v),
+            squares,
+            _replace_part(previous_point, part_slice, new_part),
+            memory.drift,
+        )
+        return _replace_part(inner.end, part_slice, new_part), new_memory
 
     def _move(self, x: Vec, v: Vec, mean: Vec) -> tuple[Vec, Vec]:
         """Return the parameters and the momentum after a step from ``x`` towards ``mean``."""
-        moved = towards(x, mean, self.outer_step)
+        new_x = towards(x, mean, self.outer_step)
         if self.momentum:
             v = self.momentum * v + (mean - x)
-            moved = moved + self.outer_step * self.momentum * v
-        return moved, v
+            new_x = new_x + self.outer_step * self.momentum * v
+        return new_x, v
 
-    def _growth(self, modes: Vec) -> Vec:
-        """Return (m,) the largest factor by which a round multiplies (x, v, c), for m eigenvalues of the weights."""
+    def _growth(self, eigenvalues: Vec) -> Vec:
+        """Return the largest factor (m,) by which a round multiplies (x, v, c), for each of m mixing eigenvalues."""
         x, v, c = np.eye(3)
-        # Of x the inner steps leave the share q. Of c one step leaves all, and many steps leave less.
-        shares = [(q, left) for q in np.linspace(0.01, 1, 12) for left in (1, np.mean(q ** np.linspace(0, 1, 50)))]
-        psi, w = np.array([q * x - left * c for q, left in shares]), modes[:, None, None]
+        # The inner steps leave the share q of x. A single step leaves all of c, and many steps leave less.
+        shares = [
+            (q, c_share) for q in np.linspace(0.01, 1, 12) for c_share in (1, np.mean(q ** np.linspace(0, 1, 50)))
+        ]
+        psi, w = np.array([q * x - c_share * c for q, c_share in shares]), eigenvalues[:, None, None]
         rows = (*self._move(x, v, w * psi), self.corrected * (c + psi - w * psi))
         growth: Vec = np.abs(np.linalg.eigvals(np.stack(np.broadcast_arrays(*rows), axis=-2))).max(axis=(1, 2))
         return growth
 
     def _part(self, inner: Inner) -> slice:
-        """Return the parameters whose turn it is."""
+        """Return the slice of the parameters that are exchanged in this round."""
         part, dim = inner.round % self.parts, len(inner.end)
         return slice(part * dim // self.parts, (part + 1) * dim // self.parts)
 
 
-def _replace_part(vector: Vec, here: slice, part: Vec) -> Vec:
-    """Return a copy of the vector with another part."""
-    result = vector.copy()
-    result[here] = part
-    return result
+def _replace_part(vector: Vec, part_slice: slice, part: Vec) -> Vec:
+    """Return a copy of the ``vector`` in which the slice ``part_slice`` is replaced by ``part``."""
+    new_vector = vector.copy()
+    new_vector[part_slice] = part
+    return new_vector
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,10 +186,10 @@ class LocalGossip(InnerOuter):
     'local-tracking' and 'gt-adam' have none.
     AdamW divides each gradient by its usual size, and where tasks differ that size does: a rank that has learnt its
     rows goes on with long steps in small gradients. So by default ranks average the mean squares of AdamW as well. With
-    one digit of MNIST for each of ten ranks on a complete graph that lowers the error from 58 to 8 %. A rank keeps a
-    tenth of its own, so that no message makes its steps more than about three times as long.
+    one digit of MNIST for each of ten ranks on a complete graph that lowers the error from 58 to 8 %. A rank keeps at
+    least a tenth of its own mean squares, so that no message makes its steps more than about three times as long.
     share_squares=false saves half of the bytes where tasks are alike. Then give an epsilon of about a tenth of a usual
-    gradient: a rank sees rare features seldom, and with an epsilon near 0 it leaps when it does.
+    gradient: a rank sees rare features seldom, and with an epsilon near 0 it takes a huge step when it does.
     Stability: where all tasks have the same quadratic loss, a mode of the graph with the eigenvalue w and of the loss
     with the factor q of all inner steps moves as under Nesterov's method with the curvature 1 - w q < 2. So every eta
     below (1 + beta) / (1 + 2 beta) is stable on every fixed undirected graph, 0.67 for beta = 0.9. On a graph that is
@@ -191,8 +210,8 @@ class LocalGossip(InnerOuter):
     and messages stay the same, and so does the limit, where v = 0. A user's own loop has y once it has left ``join``.
 
     Where a neighbour is silent, all other weights grow in proportion, so that the survivors of a death still reach the
-    same average. If each kept the weight of the dead for itself, as the sums of other methods require, their models
-    would differ by what they have learnt in a round.
+    same average. If each added the weight of a dead neighbour to its own, as the sums of other methods require, their
+    models would differ by what they have learnt in a round.
 
     parts=P sends one of P parts of the model in each round, in turns: 1/P of the bytes, and the momentum of each part
     moves in its own rounds only. Each parameter's step starts from where its last one ended. On a graph that repeats
@@ -271,12 +290,12 @@ class LocalGossip(InnerOuter):
 
     @property
     def alternates(self) -> bool:
-        """Whether the parts of the model take turns."""
+        """Whether successive rounds send different parts of the model."""
         return self.parts > 1
 
     @property
     def needs_plain_links(self) -> bool:
-        """Whether it was given more momentum than is safe on all links, or a correction."""
+        """Whether the method has a correction, or more momentum than is safe on all kinds of links."""
         return (self.momentum or 0.0) > SAFE_MOMENTUM or self.correction > 0
 
     @property
@@ -285,7 +304,7 @@ class LocalGossip(InnerOuter):
 
     @property
     def _payload(self) -> Payload:
-        """A message holds a part of the model, or the whole of it, perhaps with the mean squares of Adam."""
+        """The kind of message: a part of the model, or the whole model, possibly with Adam's mean squares."""
         if self.parts > 1:
             return Payload.OTHER
         return Payload.MODEL_FIRST if self.share_squares and self.optimizer == "adamw" else Payload.MODELS
@@ -296,10 +315,12 @@ class LocalGossip(InnerOuter):
         return replace(self, momentum=momentum) if self.momentum is None else self
 
     def outer(self, task: Task | None = None) -> Nesterov:
-        """Return the step towards the average."""
-        shares = self.share_squares and self._rule(task) == "adam"
+        """Return the outer step, which moves towards the average with Nesterov momentum."""
+        shares_squares = self.share_squares and self._rule(task) == "adam"
         momentum = MOMENTUM if self.momentum is None else self.momentum
-        return Nesterov(self.outer_step, momentum, shares, self.parts, self.overlap, self.correction, self.lookahead)
+        return Nesterov(
+            self.outer_step, momentum, shares_squares, self.parts, self.overlap, self.correction, self.lookahead
+        )
 
     def with_smoothness(self, smoothness: float) -> LocalGossip:
         """Return the method with the default step size for that Lipschitz constant; AdamW does not use it."""
@@ -310,8 +331,8 @@ class LocalGossip(InnerOuter):
     def inner(self, task: Task, view: View) -> Steps:
         """Return the settings of the inner steps."""
         rule = self._rule(task)
-        size = 0.001 if rule == "adam" and self.step_size is None else self.step_size
-        return Steps(self.steps, size, rule, self.weight_decay, self.epsilon)
+        learning_rate = 0.001 if rule == "adam" and self.step_size is None else self.step_size
+        return Steps(self.steps, learning_rate, rule, self.weight_decay, self.epsilon)
 
     def _rule(self, task: Task | None) -> Literal["adam", "sgd"]:
         return "sgd" if self.optimizer == "sgd" or (self.optimizer == "auto" and isinstance(task, Smooth)) else "adam"

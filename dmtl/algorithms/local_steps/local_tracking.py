@@ -15,18 +15,21 @@ from dmtl.core.types import Needs, Task, Vec, View
 __all__ = ["Correction", "LocalTracking", "Tracking"]
 
 SHARE = 0.25
-"""length of all local steps of a round together, times the Lipschitz constant"""
+"""The default sum of the step sizes of all local steps in a round, times the Lipschitz constant."""
 
 
 class Correction(NamedTuple):
-    """What corrects the local gradients."""
+    """The memory of gradient tracking, which is the correction of the local gradients."""
 
     c: Vec
-    """(d,)"""
+    """(d,) The vector that is added to each local gradient."""
 
 
 class Tracking(Outer[Correction]):
-    """Averages of models and of mean gradients; the difference from the latter corrects the local gradients."""
+    """An outer step that averages the models and the mean gradients of the inner steps.
+
+    The difference between the averaged and the local mean gradient corrects the next local gradients.
+    """
 
     vectors: ClassVar[int] = 2
     tracks: ClassVar[bool] = True
@@ -37,7 +40,7 @@ class Tracking(Outer[Correction]):
         return Correction(np.zeros_like(x))
 
     def correction(self, memory: Correction) -> Vec:
-        """Return c."""
+        """Return the vector c that is added to each local gradient."""
         return memory.c
 
     def message(self, memory: Correction, inner: Inner) -> tuple[Vec, ...]:
@@ -45,7 +48,7 @@ class Tracking(Outer[Correction]):
         return inner.end, inner.gradient
 
     def step(self, memory: Correction, inner: Inner, mean: tuple[Vec, ...]) -> tuple[Vec, Correction]:
-        """Return the average, and the next correction."""
+        """Return the averaged model and the next correction."""
         return mean[0], Correction(memory.c - inner.gradient + mean[1])
 
 
@@ -81,7 +84,7 @@ class LocalTracking(InnerOuter):
         check_training("local-tracking", 1, self.steps)
 
     def outer(self, task: Task | None = None) -> Tracking:
-        """Return averages of models and gradients."""
+        """Return the outer step, which averages models and gradients."""
         return Tracking()
 
     def with_smoothness(self, smoothness: float) -> LocalTracking:

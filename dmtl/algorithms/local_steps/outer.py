@@ -1,11 +1,11 @@
-"""Local inner steps and outer steps between ranks: methods that train apart and exchange rarely.
+"""The base of methods that take many local inner steps between rare outer steps, in which the ranks communicate.
 
 Theory of operation
 -------------------
-A round has several *inner steps* on local data and one *outer step*, an exchange. An ``Outer`` says what the outer step
-does, as pure functions of vectors: what is added to the gradients of the inner steps, what is sent, and where the rank
-goes on from. It does not know where gradients come from. So each method is written once and runs in two places:
-``InnerOuter`` takes the inner steps on a task, for ``dmtl run``, and ``dmtl.peer`` leaves them to the optimiser
+A round has several *inner steps* on local data and one *outer step*, an exchange. An ``Outer`` defines the outer step
+by pure functions of vectors. They give the correction of the inner gradients, the message, and the point from which the
+rank continues. An ``Outer`` does not know where gradients come from. So each method is written once and runs in two
+places: ``InnerOuter`` takes the inner steps on a task, for ``dmtl run``, and ``dmtl.peer`` leaves them to the optimiser
 of a user's own loop, for ``dmtl.join``.
 """
 
@@ -25,24 +25,24 @@ __all__ = ["LEAST", "Inner", "InnerOuter", "Outer", "State", "Steps", "merged_la
 
 M = TypeVar("M", bound=tuple[Any, ...])
 LEAST = 0.1
-"""share of its own mean squares that a rank keeps at least: a rounded or malicious 0 would make the steps endless"""
+"""The smallest share of its own mean squares that a rank keeps, as a rounded or malicious 0 would give huge steps."""
 
 
 class Inner(NamedTuple):
-    """What the inner steps of a round have made of a model."""
+    """The result of the inner steps of one round."""
 
     start: Vec
-    """(d,) the model before them"""
+    """(d,) The model before the inner steps."""
     end: Vec
-    """(d,) the model after them"""
+    """(d,) The model after the inner steps."""
     gradient: Vec
-    """(d,) the mean of the gradients that they used, corrections included; (0,) unless ``Outer.tracks``"""
+    """(d,) The mean of the inner steps' gradients, including corrections, or (0,) unless ``Outer.tracks``."""
     steps: int
-    """how many there were"""
+    """The number of inner steps."""
     round: int = 0
-    """that in which their result is sent"""
+    """The round in which this result is sent."""
     squares: Vec = np.zeros(0)
-    """(d,) the mean squares with which Adam ends; (0,) unless ``Outer.adapts``"""
+    """(d,) Adam's mean squares after the inner steps, or (0,) unless ``Outer.adapts``."""
 
 
 class Outer(ABC, Generic[M]):
@@ -51,15 +51,18 @@ class Outer(ABC, Generic[M]):
     __slots__ = ()
 
     tracks: ClassVar[bool] = False
-    """whether it needs the mean gradient of the inner steps"""
+    """Whether the outer step needs the mean gradient of the inner steps."""
     opens: ClassVar[bool] = False
-    """whether ranks exchange once before any inner step"""
+    """Whether the ranks exchange messages once before any inner step."""
     renormalises: ClassVar[bool] = False
-    """as ``Method.renormalises``: not for sums over all ranks, which it breaks"""
+    """Whether a silent neighbour's weight is spread over all other weights.
+
+    That would break a sum that a method keeps over all ranks; see ``Method.renormalises``.
+    """
 
     @property
     def vectors(self) -> int:
-        """f, number of vectors in a message."""
+        """The number f of vectors in a message."""
         return 1
 
     @property
@@ -69,17 +72,17 @@ class Outer(ABC, Generic[M]):
 
     @property
     def adapts(self) -> bool:
-        """Whether ranks have the mean squares of Adam in common."""
+        """Whether the ranks average Adam's mean squares."""
         return False
 
     @property
     def overlaps(self) -> bool:
-        """Whether the next inner steps start from what is sent, while messages travel."""
+        """Whether the next inner steps start from the model that was sent, while the messages are in transit."""
         return False
 
     @property
     def stable_between(self) -> tuple[float, float]:
-        """As ``Method.stable_between``."""
+        """The range of the mixing matrix's eigenvalues, other than 1, in which the method does not diverge."""
         return -1.0, 1.0
 
     def length(self, dim: int) -> int:
@@ -88,22 +91,22 @@ class Outer(ABC, Generic[M]):
 
     @abstractmethod
     def start(self, x: Vec, steps: int) -> M:
-        """Return the memory before the first inner step, at the model ``x`` (d,); ``steps`` are those of a round."""
+        """Return the initial memory for the model ``x`` (d,) and for rounds of ``steps`` inner steps."""
 
     def correction(self, memory: M) -> Vec | None:
-        """Return what is added to each gradient of the next inner steps (d,); None: nothing."""
+        """Return the vector (d,) that is added to each gradient of the next inner steps, or None."""
         return None
 
     def offset(self, memory: M) -> Vec | None:
-        """Return what is added to the model (d,) in equal shares, one after each next inner step; None: nothing."""
+        """Return the vector (d,) that is added to the model in equal shares after the next inner steps, or None."""
         return None
 
     def model(self, memory: M, x: Vec) -> Vec:
-        """Return the model (d,) of a rank that trains on from ``x`` (d,): what is evaluated, saved and used."""
+        """Return the model (d,) that is evaluated, saved and used while the rank continues training from ``x``."""
         return x
 
     def squares(self, memory: M) -> Vec:
-        """Return the mean squares (d,) with which Adam goes on; asked if ``adapts``."""
+        """Return the mean squares (d,) with which Adam continues. This is called only if ``adapts`` is true."""
         raise NotImplementedError
 
     def message(self, memory: M, inner: Inner) -> tuple[Vec, ...]:
@@ -114,7 +117,8 @@ class Outer(ABC, Generic[M]):
     def step(self, memory: M, inner: Inner, mean: tuple[Vec, ...]) -> tuple[Vec, M]:
         """Return the point from which the next inner steps start, and the memory.
 
-        ``inner`` are the steps whose result was sent, and ``mean`` the f averages of the messages nearby.
+        ``inner`` is the result of the inner steps that was sent, and ``mean`` holds the f averages of the local and the
+        neighbours' messages.
         """
 
 
@@ -123,26 +127,26 @@ class Steps(NamedTuple):
 
     number: int
     step_size: Schedule | None
-    """None: 1 / L, L the Lipschitz constant of the task's gradient"""
+    """The schedule of the step size, or None for 1 / L, where L is the Lipschitz constant of the task's gradient."""
     rule: Literal["sgd", "adam", "steady-adam"] = "sgd"
     weight_decay: float = 0.0
     epsilon: float = EPSILON
-    """that of Adam"""
+    """The constant that Adam adds to the root of its mean squares."""
 
 
 class State(NamedTuple):
-    """Model, message, and what the method remembers."""
+    """The model, the result of the inner steps, and the memories of the outer step and of Adam."""
 
     x: Vec
-    """(d,) after the outer step: the model"""
+    """(d,) The model, after the outer step."""
     inner: Inner
-    """the inner steps whose result is sent next"""
+    """The result of the inner steps, which is sent next."""
     memory: Any
-    """that of the outer step"""
+    """The memory of the outer step."""
     moments: Moments
-    """what Adam knows of earlier gradients"""
+    """Adam's moment estimates."""
     ahead: tuple[Inner, Moments] | None = None
-    """the next inner steps, if they are taken while messages travel"""
+    """The result and the moments of the next inner steps, if these were taken while the messages were in transit."""
 
 
 class InnerOuter(Algorithm[State]):
@@ -155,7 +159,7 @@ class InnerOuter(Algorithm[State]):
 
     @abstractmethod
     def outer(self, task: Task | None = None) -> Outer[Any]:
-        """Return the outer step for a task; None: that of a user's own loop. Both make the same messages."""
+        """Return the outer step for a ``task``, or for a user's own loop if None. Both send the same messages."""
 
     @abstractmethod
     def inner(self, task: Task, view: View) -> Steps:
@@ -183,12 +187,12 @@ class InnerOuter(Algorithm[State]):
 
     @property
     def renormalises(self) -> bool:
-        """Whether the outer step does."""
+        """Whether the outer step spreads a silent neighbour's weight over all other weights."""
         return self.outer().renormalises
 
     @property
     def stable_between(self) -> tuple[float, float]:
-        """Those of the outer step."""
+        """The range of the mixing matrix's eigenvalues in which the outer step does not diverge."""
         return self.outer().stable_between
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -196,7 +200,7 @@ class InnerOuter(Algorithm[State]):
         return self.outer().message(state.memory, state.inner)
 
     def meanwhile(self, state: State, task: Task, view: View) -> State:
-        """Train from what has been sent, if the outer step allows that."""
+        """Continue training from the model that was sent, if the outer step overlaps training and communication."""
         return state._replace(ahead=self._ahead(state, task, view)) if self.outer(task).overlaps else state
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -204,8 +208,8 @@ class InnerOuter(Algorithm[State]):
         outer = self.outer(task)
         mean = tuple([mix(row) for row in range(outer.vectors)])
         if outer.overlaps:
-            ahead, moments = state.ahead or self._ahead(state, task, view)
-            x, inner, memory = merged_late(outer, state.memory, state.inner, ahead, mean)
+            next_inner, moments = state.ahead or self._ahead(state, task, view)
+            x, inner, memory = merged_late(outer, state.memory, state.inner, next_inner, mean)
             moments = moments._replace(square=inner.squares) if outer.adapts else moments
             return State(outer.model(memory, x), inner, memory, moments)
         x, memory = outer.step(state.memory, state.inner, mean)
@@ -214,7 +218,7 @@ class InnerOuter(Algorithm[State]):
         return State(outer.model(memory, x), inner, memory, moments)
 
     def _ahead(self, state: State, task: Task, view: View) -> tuple[Inner, Moments]:
-        """Take the next inner steps from what has been sent."""
+        """Take the next inner steps, starting from the model that was sent."""
         return self._train(state.inner.end, state.memory, state.moments, task, view, 1)
 
     def _train(
@@ -223,52 +227,57 @@ class InnerOuter(Algorithm[State]):
         """Take the inner steps from ``x``."""
         outer, steps, rng = self.outer(task), self.inner(task, view), view.batch(round_offset)
         correction = outer.correction(memory)
-        total = np.zeros_like(x) if outer.tracks else x[:0]
+        gradient_sum = np.zeros_like(x) if outer.tracks else x[:0]
         decay = 0.0 if steps.rule == "adam" else steps.weight_decay
 
-        def gradient(w: Vec, rng: np.random.Generator | None) -> Vec:
+        def compute_gradient(w: Vec, rng: np.random.Generator | None) -> Vec:
             grad = task.grad(w, rng)
             if correction is not None:
                 grad = grad + correction
             if outer.tracks:
-                np.add(total, grad, out=total)
+                np.add(gradient_sum, grad, out=gradient_sum)
             return grad + decay * w if decay else grad
 
         mu = step_size(steps.step_size, view.round + round_offset, task, decay)
 
-        def train(w: Vec, number: int, known: Moments) -> tuple[Vec, Moments]:
+        def take_steps(w: Vec, step_count: int, current_moments: Moments) -> tuple[Vec, Moments]:
             if steps.rule == "adam":
-                return adam(gradient, w, rng, mu, number, steps.weight_decay, known, steps.epsilon)
+                return adam(
+                    compute_gradient, w, rng, mu, step_count, steps.weight_decay, current_moments, steps.epsilon
+                )
             if steps.rule == "steady-adam":
-                return steady_adam(gradient, w, rng, mu, number, known)
-            return descent(gradient, w, rng, mu, number), known
+                return steady_adam(compute_gradient, w, rng, mu, step_count, current_moments)
+            return descent(compute_gradient, w, rng, mu, step_count), current_moments
 
         offset = outer.offset(memory)
         if offset is None:
-            end, moments = train(x, steps.number, moments)
+            end, moments = take_steps(x, steps.number, moments)
         else:
-            end, share = x, offset / steps.number
+            end, offset_per_step = x, offset / steps.number
             for _ in range(steps.number):
-                end, moments = train(end, 1, moments)
-                end = end + share
+                end, moments = take_steps(end, 1, moments)
+                end = end + offset_per_step
         squares = moments.square if outer.adapts else x[:0]
-        return Inner(x, end, total / steps.number, steps.number, view.round + round_offset, squares), moments
+        return Inner(x, end, gradient_sum / steps.number, steps.number, view.round + round_offset, squares), moments
 
 
-def merged_late(outer: Outer[M], memory: M, sent: Inner, ahead: Inner, mean: tuple[Vec, ...]) -> tuple[Vec, Inner, M]:
-    """Take an outer step after further inner steps, ``ahead``, which started from what was ``sent``.
+def merged_late(
+    outer: Outer[M], memory: M, sent_inner: Inner, next_inner: Inner, mean: tuple[Vec, ...]
+) -> tuple[Vec, Inner, M]:
+    """Apply the outer step for ``sent_inner`` after further inner steps, ``next_inner``, have continued from it.
 
-    Return the model without these, their result with half of what the outer step has changed, which is sent next, and
-    the memory. The change is a round old: all of it would make neighbours overshoot, more in each round.
+    Return three values: the model after the outer step alone, the result of the further steps plus half of the outer
+    step's change, and the new memory. The second value is sent next. Only half of the change is added because it is one
+    round old, and all of it would make neighbours overshoot by more in each round.
     """
-    x, memory = outer.step(memory, sent, mean)
-    ahead = ahead._replace(end=ahead.end + (x - sent.end) / 2)
+    x, memory = outer.step(memory, sent_inner, mean)
+    next_inner = next_inner._replace(end=next_inner.end + (x - sent_inner.end) / 2)
     if outer.adapts:
-        merged = outer.squares(memory) + (ahead.squares - sent.squares)
-        ahead = ahead._replace(squares=np.maximum(merged, LEAST * ahead.squares))
-    return x, ahead, memory
+        merged_squares = outer.squares(memory) + (next_inner.squares - sent_inner.squares)
+        next_inner = next_inner._replace(squares=np.maximum(merged_squares, LEAST * next_inner.squares))
+    return x, next_inner, memory
 
 
 def towards(x: Vec, mean: Vec, share: float) -> Vec:
-    """Return the point at ``share`` of the way from ``x`` to ``mean``; ``mean`` itself, bit for bit, for 1."""
+    """Return the point at ``share`` of the way from ``x`` to ``mean``. A share of 1 gives exactly ``mean``."""
     return mean if share == 1 else x + share * (mean - x)

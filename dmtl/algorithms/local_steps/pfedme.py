@@ -18,9 +18,9 @@ class State(NamedTuple):
     """The personal model, and this rank's copy of the common centre."""
 
     x: Vec
-    """(d,) theta, the personal model"""
+    """(d,) The personal model theta."""
     w: Vec
-    """(d,) the centre after local training, which is sent"""
+    """(d,) The centre after local training, which is sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,8 +83,8 @@ class PFedMe(Algorithm[State]):
 
     def _train(self, state: State, task: Task, view: View, round_offset: int) -> State:
         theta, w = state
-        rng, now = view.batch(round_offset), view.round + round_offset
-        mu, share = step_size(self.step_size, now, task, self.strength), rate(self.share, now)
+        rng, target_round = view.batch(round_offset), view.round + round_offset
+        mu, share = step_size(self.step_size, target_round, task, self.strength), rate(self.share, target_round)
         for _ in range(self.local_rounds):
             theta = descent(near(task, w, self.strength), theta, rng, mu, self.steps)
             w = w - share * (w - theta)

@@ -19,18 +19,21 @@ __all__ = ["ScaffoldGossip", "Variates"]
 
 @dataclass(frozen=True, slots=True)
 class Variates(Tracking):
-    """As in 'local-tracking', with gradients before their correction: what neighbours send is all that is used."""
+    """SCAFFOLD's outer step, which is that of 'local-tracking' except that it sends uncorrected gradients.
+
+    The next correction therefore depends only on the latest messages.
+    """
 
     outer_step: float
 
     def message(self, memory: Correction, inner: Inner) -> tuple[Vec, ...]:
-        """Return the trained model, and the mean local gradient: the next control variate."""
+        """Return the trained model and the mean local gradient, which is the next control variate."""
         return inner.end, inner.gradient - memory.c
 
     def step(self, memory: Correction, inner: Inner, mean: tuple[Vec, ...]) -> tuple[Vec, Correction]:
         """Take the outer step, and correct by the average of the neighbours' gradients."""
-        own = self.message(memory, inner)[1]
-        return towards(inner.start, mean[0], self.outer_step), Correction(mean[1] - own)
+        local_variate = self.message(memory, inner)[1]
+        return towards(inner.start, mean[0], self.outer_step), Correction(mean[1] - local_variate)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +74,7 @@ class ScaffoldGossip(InnerOuter):
             raise ConfigError(f"'scaffold-gossip' has outer_step={self.outer_step}. It must be a number above 0.")
 
     def outer(self, task: Task | None = None) -> Variates:
-        """Return averages of models and control variates."""
+        """Return the outer step, which averages models and control variates."""
         return Variates(self.outer_step)
 
     def with_smoothness(self, smoothness: float) -> ScaffoldGossip:

@@ -18,13 +18,13 @@ __all__ = [
 ]
 
 MOST_STEPS = 1_000_000
-"""largest number of local steps, epochs or sweeps between two exchanges"""
+"""The largest number of local steps, epochs or sweeps between two exchanges."""
 
 BETAS, EPSILON = (0.9, 0.999), 1e-8
-"""Adam's weights of earlier gradients and of their squares, and what is added to the root of the latter"""
+"""Adam's decay rates for the gradients and for their squares, and the constant added to the root of the squares."""
 
 Gradient = Callable[[Vec, np.random.Generator | None], Vec]
-"""(w, rng) -> gradient (d,); each call with the same generator draws the next batch"""
+"""A function from (w, rng) to a gradient (d,). Each call with the same generator draws the next mini-batch."""
 
 
 class Training(NamedTuple):
@@ -36,7 +36,7 @@ class Training(NamedTuple):
     momentum: float = 0.0
     weight_decay: float = 0.0
     proximal: float = 0.0
-    """weight of the proximal term"""
+    """The weight of the proximal term."""
 
     def after(self, w: Vec, task: Task, view: View, round_offset: int) -> Vec:
         """Return the model (d,) after training from ``w`` on f + proximal / 2 |. - w|^2 + weight_decay / 2 |.|^2.
@@ -46,26 +46,30 @@ class Training(NamedTuple):
         mu = step_size(self.step_size, view.round + round_offset, task, self.weight_decay + self.proximal)
         if not mu:
             return w
-        count = steps_of(task, view, self.epochs, self.steps)
+        step_count = steps_of(task, view, self.epochs, self.steps)
         gradient = near(task, w, self.proximal, self.weight_decay)
-        return descent(gradient, w, view.batch(round_offset), mu, count, self.momentum)
+        return descent(gradient, w, view.batch(round_offset), mu, step_count, self.momentum)
 
 
 def common_step(schedule: Schedule | None, round: int, task: Task, smoothness: float | None) -> float:
-    """Return a schedule's value, or for None 1 / ``smoothness``; where that is None too, the local 1 / L.
+    """Return the step size for a model that all ranks share, in a method that also trains personal models.
 
-    For what ranks learn together beside something of their own: ``smoothness`` is the largest constant of all ranks.
+    This is the schedule's value. Without a schedule it is 1 / ``smoothness``, the inverse of the largest Lipschitz
+    constant of all ranks, or the inverse of the local constant if ``smoothness`` is None too.
     """
     return 1 / smoothness if schedule is None and smoothness else step_size(schedule, round, task)
 
 
 def shorter(mu: float, strength: float) -> float:
-    """Return the step for a loss with ``strength`` / 2 |w - anchor|^2 added: 1 / (L + strength) for mu = 1 / L."""
+    """Return the step size ``mu``, shortened for a loss to which ``strength`` / 2 |w - anchor|^2 is added.
+
+    For mu = 1 / L the result is 1 / (L + strength).
+    """
     return mu / (1 + mu * strength)
 
 
 def steps_of(task: Task, view: View, epochs: int, steps: int | None) -> int:
-    """Return the number of local steps: ``steps``, or if None those of ``epochs``.
+    """Return the number of local steps, which is ``steps`` or, if that is None, the number of steps in ``epochs``.
 
     An epoch has ceil(rows / batch) steps, and one step on full batches.
     """
@@ -75,7 +79,7 @@ def steps_of(task: Task, view: View, epochs: int, steps: int | None) -> int:
 
 
 def near(task: Task, anchor: Vec, proximal: float, decay: float = 0.0) -> Gradient:
-    """Return the gradient of the task's loss + proximal / 2 |w - anchor|^2 + decay / 2 |w|^2."""
+    """Return the gradient function of the task's loss + proximal / 2 |w - anchor|^2 + decay / 2 |w|^2."""
     if not (proximal or decay):
         return task.grad
     return lambda w, rng: task.grad(w, rng) + proximal * (w - anchor) + decay * w
@@ -94,14 +98,14 @@ def descent(
 
 
 class Moments(NamedTuple):
-    """What Adam knows of earlier gradients."""
+    """Adam's moment estimates of the earlier gradients."""
 
     mean: Vec
-    """(d,) their falling mean; (0,) where Adam is not used"""
+    """(d,) The exponential moving average of the gradients, or (0,) if Adam is not used."""
     square: Vec
-    """(d,) that of their squares"""
+    """(d,) The exponential moving average of the squared gradients."""
     steps: int
-    """how many there were"""
+    """The number of gradients so far."""
 
 
 def adam(
@@ -111,40 +115,43 @@ def adam(
     mu: float,
     steps: int,
     decay: float,
-    known: Moments,
+    moments: Moments,
     epsilon: float = EPSILON,
 ) -> tuple[Vec, Moments]:
-    """Return ``w`` (d,) after ``steps`` of Adam with a weight decay apart from the gradient, and what it then knows.
+    """Return ``w`` (d,) and the new moments after ``steps`` of Adam with decoupled weight decay (AdamW).
 
     Kingma and Ba, ICLR 2015; Loshchilov and Hutter, "Decoupled weight decay regularization", ICLR 2019.
     """
-    mean, square, count = known
+    mean, square, count = moments
     for _ in range(steps):
         grad = gradient(w, rng)
         count += 1
         mean = BETAS[0] * mean + (1 - BETAS[0]) * grad
         square = BETAS[1] * square + (1 - BETAS[1]) * grad * grad
-        size = np.sqrt(square / (1 - BETAS[1] ** count)) + epsilon
-        w = (1 - mu * decay) * w - mu / (1 - BETAS[0] ** count) * mean / size
+        denominator = np.sqrt(square / (1 - BETAS[1] ** count)) + epsilon
+        w = (1 - mu * decay) * w - mu / (1 - BETAS[0] ** count) * mean / denominator
     return w, Moments(mean, square, count)
 
 
 def steady_adam(
-    gradient: Gradient, w: Vec, rng: np.random.Generator | None, length: float, steps: int, known: Moments
+    gradient: Gradient, w: Vec, rng: np.random.Generator | None, base_step_size: float, steps: int, moments: Moments
 ) -> tuple[Vec, Moments]:
-    """Return ``w`` (d,) after ``steps`` of Adam that come to rest, and what it then knows.
+    """Return ``w`` (d,) and the new moments after ``steps`` of a variant of Adam whose steps vanish with the gradient.
 
-    The squares are the largest so far and no mean, so that steps do not grow as gradients vanish. ``length`` is the
-    step per gradient for the coordinate with the largest one: others, whose gradients are smaller, take longer steps.
+    It keeps the largest squared gradient so far in place of their mean, so that the step per gradient does not grow as
+    gradients vanish. ``base_step_size`` is the step per gradient for the coordinate with the largest gradient.
+    Coordinates with smaller gradients get larger factors.
     """
-    mean, square, count = known
+    mean, square, count = moments
     for _ in range(steps):
         grad = gradient(w, rng)
         count += 1
         mean = BETAS[0] * mean + (1 - BETAS[0]) * grad
         square = np.maximum(square, grad * grad)
-        size = np.sqrt(square)
-        w = w - length / (1 - BETAS[0] ** count) * size.max() * mean / np.maximum(size, np.finfo(size.dtype).tiny)
+        max_magnitudes = np.sqrt(square)
+        w = w - base_step_size / (1 - BETAS[0] ** count) * max_magnitudes.max() * mean / np.maximum(
+            max_magnitudes, np.finfo(max_magnitudes.dtype).tiny
+        )
     return w, Moments(mean, square, count)
 
 

@@ -25,64 +25,65 @@ class State(NamedTuple):
     """The model, the duals of the edges, and the state of the engine."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     edges: Mat
-    """(k, q) y_ts, each in its ball"""
+    """(k, q) The dual y_ts of each edge, which lies in the ball of that edge."""
     inner: Any
-    """the engine's state"""
+    """The state of the ADMM engine."""
 
 
 @dataclass(frozen=True, slots=True)
 class CappedADMM(Algorithm[State]):
-    """The engine of 'dadmm', whose one dual is the sum of bounded duals of the edges.
+    """The form of 'dadmm' with a cap, in which a rank's dual is the sum of bounded duals, one for each edge.
 
-    The engine adds rho (z - mix) to its dual. In place of the average ``mix`` it gets the vector for which that is the
-    change of the projected duals, so a message acts through them alone. The Lipschitz constant is agreed before round
-    0, like a common step size: as a maximum of messages, one neighbour could choose it.
+    The engine adds rho (z - mix) to its dual. In place of the neighbours' average ``mix``, it receives the vector for
+    which this term equals the change of the projected edge duals. A message therefore acts only through these duals.
+    The ranks agree on the Lipschitz constant before round 0, as on a common step size. If it were the maximum over
+    messages, a single neighbour could choose it.
     """
 
     engine: Engine
     lift: Lift
     cap: float
     asks: bool
-    """whether the screen's trust scales the cap"""
+    """Whether the screen's trust in a neighbour scales the cap of its edge."""
     smoothness: float | None = None
-    """Lipschitz constant of all ranks' tasks; None: each takes its own"""
+    """The largest Lipschitz constant of all ranks' tasks, or None if each rank uses its own."""
 
     common_step = True
 
     @property
     def needs(self) -> Needs:
-        """Those of a lifted form."""
+        """The requirements of any lifted method, and of one that treats each edge separately."""
         return NEEDS | Needs.EDGEWISE | (Needs.NOTHING if self.asks else Needs.UNSCREENED)
 
     @property
     def step_size(self) -> None:
-        """None: it follows from the Lipschitz constant."""
+        """Always None, because the step size follows from the Lipschitz constant."""
 
     def with_smoothness(self, smoothness: float) -> CappedADMM:
-        """Return the method for that Lipschitz constant."""
+        """Return a copy of the method that uses this Lipschitz constant."""
         return replace(self, smoothness=smoothness)
 
     def exposure(self) -> str:
-        """Return the weakness of an infinite cap."""
+        """Return a warning if the cap is infinite, and otherwise an empty string."""
         return "" if self.cap < np.inf else "has duals that an attack can move without bound. Give it a finite cap."
 
     def broken_sum(self) -> str:
-        """Return nothing: the sum of the duals is off by no more than their caps."""
+        """Return an empty string, because the error in the sum of the duals is bounded by their caps."""
         return ""
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return (1, q)."""
+        """Return (1, q), where q is the number of shared variables."""
         return 1, free_lift(self.lift, task.intercepts).sizes(task.dim)[1]
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with duals of 0."""
-        here, edges = self._local(task), np.zeros((len(view.sources), self.message_shape(task)[1]), x0.dtype)
-        return State(x0, edges, self.engine.start(*here.lift.start(x0), here))
+        local_term, edge_duals = self._local(task), np.zeros((len(view.sources), self.message_shape(task)[1]), x0.dtype)
+        return State(x0, edge_duals, self.engine.start(*local_term.lift.start(x0), local_term))
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
-        """Send the average of the engine's matrix."""
+        """Send the shared variable z, averaged over the engine's copies of it."""
         return (self.engine.message(state.inner).mean(axis=0),)
 
     @property
@@ -92,15 +93,15 @@ class CappedADMM(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a projected dual step on every edge with a message, then a step of the engine."""
-        here, valid, (z,) = self._local(task), inbox.valid, self.send(state, view)
-        rho, edges = cast(Any, self.engine).weight(here), state.edges.copy()
+        local_term, valid, (z,) = self._local(task), inbox.valid, self.send(state, view)
+        rho, edge_duals = cast(Any, self.engine).weight(local_term), state.edges.copy()
         radius = radii(self.cap, mix.trust() if self.asks else np.ones_like(view.couplings), view)
-        moved = edges[valid] + rho * view.weights[1:][valid, None] * (z - inbox.messages[valid, 0])
-        edges[valid] = into_balls(moved, radius[valid])
-        average = z - (edges - state.edges).sum(axis=0) / rho
-        inner = self.engine.step(state.inner, (self.engine.message(state.inner) + average) / 2, here)
-        column = here.lift.column(inner.u, inner.z)
-        return State(columns(column, len(column) // task.dim), edges, inner)
+        unprojected_duals = edge_duals[valid] + rho * view.weights[1:][valid, None] * (z - inbox.messages[valid, 0])
+        edge_duals[valid] = into_balls(unprojected_duals, radius[valid])
+        average = z - (edge_duals - state.edges).sum(axis=0) / rho
+        engine_state = self.engine.step(state.inner, (self.engine.message(state.inner) + average) / 2, local_term)
+        column = local_term.lift.column(engine_state.u, engine_state.z)
+        return State(columns(column, len(column) // task.dim), edge_duals, engine_state)
 
     def _local(self, task: Task) -> Local:
         lift = free_lift(self.lift, task.intercepts)

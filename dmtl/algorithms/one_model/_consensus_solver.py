@@ -11,17 +11,21 @@ __all__ = ["ConsensusSolver"]
 
 
 class ConsensusSolver(GraphMethod, Scaled):
-    """A consensus method with any penalty: on one common model, or on the matrix of all models by its lifted form."""
+    """A consensus method that accepts any penalty.
+
+    The penalty acts on one common model or, through its lifted form, on the matrix of all tasks' models.
+    """
 
     __slots__ = ()
 
     penalty: Penalty | None
     common: bool
-    """whether all ranks learn one model with that penalty"""
+    """Whether all ranks learn one common model with the penalty."""
 
     def penalised(self, gradients: Mat) -> Mat:
         """Return the gradients of all tasks (d, n), or for one common model their sum (d, 1).
 
-        The sum is exact without intercepts: a common model has common ones, and each task was given its best.
+        The sum is exact only without intercepts: a common model shares its intercepts, whereas each task's gradient was
+        taken at its own best intercepts.
         """
         return gradients.sum(axis=1, keepdims=True) if self.common else gradients

@@ -23,61 +23,66 @@ from dmtl.core.types import Mat, Needs, Task, Vec
 __all__ = ["DADMM", "ADMMEngine", "State"]
 
 _SHARE = 0.25
-"""default of rho, as a share of the largest Lipschitz constant"""
+"""The default of rho, as a share of the largest Lipschitz constant."""
 _INNER = 10
-"""most FISTA steps in a round; the next round continues from there, and more of them save no round"""
+"""The maximum number of FISTA steps in a round. The next round continues from there, so more steps save no rounds."""
 _DIGITS = 2
-"""a FISTA step of at most this many times the machine precision is rounding"""
+"""FISTA stops when the relative size of its step is at most this multiple of the machine precision."""
 
 
 class State(NamedTuple):
-    """The local variables, the shared ones and their duals."""
+    """The local variables, the shared variables, and the duals of the shared variables."""
 
     u: Vec
-    """(p,) local variables"""
+    """(p,) The local variables, which are never sent."""
     z: Mat
-    """(copies, q) variables that are equal on all ranks at the limit: sent"""
+    """(copies, q) The shared variables, which are sent, and are equal on all ranks at the limit."""
     y: Mat
-    """(copies, q) duals, whose sum over the network is 0"""
+    """(copies, q) The duals, whose sum over all ranks is 0."""
 
 
 @dataclass(frozen=True, slots=True)
 class ADMMEngine(Engine):
-    """Decentralised ADMM on any lift."""
+    """Decentralised ADMM on the lifted form of any penalty."""
 
     rho: float | None = None
 
     def start(self, u: Vec, z: Mat, here: Local) -> State:
-        """Start with duals of 0."""
+        """Return the initial state, whose duals are 0. ``here`` is this rank's term of the problem."""
         return State(u, z, np.zeros_like(z))
 
     def message(self, state: State) -> Mat:
-        """Return z."""
+        """Return the shared variables z."""
         return state.z
 
-    def weight(self, here: Local) -> float:
-        """Return rho."""
-        return _SHARE * here.smoothness if self.rho is None else self.rho
+    def weight(self, local_term: Local) -> float:
+        """Return the penalty parameter rho, which by default is a share of the Lipschitz constant."""
+        return _SHARE * local_term.smoothness if self.rho is None else self.rho
 
-    def step(self, state: State, mixed: Mat, here: Local) -> State:
+    def step(self, state: State, mixed: Mat, local_term: Local) -> State:
         """Update the duals by the change from mixing, then solve the local problem."""
-        rho = self.weight(here)
+        rho = self.weight(local_term)
         y = state.y + 2 * rho * (state.z - mixed)
-        return State(*solved(state.u, state.z, y - 2 * rho * mixed, 2 * rho, here), y)
+        return State(*solved(state.u, state.z, y - 2 * rho * mixed, 2 * rho, local_term), y)
 
 
-def solved(u: Vec, z: Mat, tilt: Mat, weight: float, here: Local) -> tuple[Vec, Mat]:
-    """Return argmin over (u, z) of s + r + <tilt, z> + weight / 2 |z|^2, by FISTA with restart from ``u`` and ``z``."""
-    a = 1 / (here.smoothness + weight)
-    enough = (_DIGITS * float(np.finfo(z.dtype).eps)) ** 2
-    at_u, at_z, t = u, z, 1.0
+def solved(u: Vec, z: Mat, tilt: Mat, weight: float, local_term: Local) -> tuple[Vec, Mat]:
+    """Return the (u, z) that minimise s + r + <tilt, z> + weight / 2 |z|^2, by restarted FISTA from ``u`` and ``z``.
+
+    Here s is the smooth part of the rank's term of the problem, and r is the part with a proximal map.
+    """
+    a = 1 / (local_term.smoothness + weight)
+    squared_tolerance = (_DIGITS * float(np.finfo(z.dtype).eps)) ** 2
+    extrapolated_u, extrapolated_z, t = u, z, 1.0
     for _ in range(_INNER):
-        gu, gz = here.grad(at_u, at_z)
-        new_u, new_z = here.lift.prox(at_u - a * gu, at_z - a * (gz + tilt + weight * at_z), a)
+        gu, gz = local_term.grad(extrapolated_u, extrapolated_z)
+        new_u, new_z = local_term.lift.prox(
+            extrapolated_u - a * gu, extrapolated_z - a * (gz + tilt + weight * extrapolated_z), a
+        )
         du, dz = new_u - u, new_z - z
-        lead, t = momentum(t, number((at_u - new_u) @ du) + number(np.vdot(at_z - new_z, dz)) > 0)
-        at_u, at_z, u, z = new_u + lead * du, new_z + lead * dz, new_u, new_z
-        if number(du @ du) + number(np.vdot(dz, dz)) <= enough * (number(u @ u) + number(np.vdot(z, z))):
+        beta, t = momentum(t, number((extrapolated_u - new_u) @ du) + number(np.vdot(extrapolated_z - new_z, dz)) > 0)
+        extrapolated_u, extrapolated_z, u, z = new_u + beta * du, new_z + beta * dz, new_u, new_z
+        if number(du @ du) + number(np.vdot(dz, dz)) <= squared_tolerance * (number(u @ u) + number(np.vdot(z, z))):
             break
     return u, z
 
@@ -130,7 +135,7 @@ class DADMM(ConsensusSolver, Capped):
         self.check_cap("dadmm")
 
     def curvature(self, task: Task) -> float:
-        """Return the task's; with a penalty the force is not on the model."""
+        """Return the task's strong convexity, or 0 with a penalty, because the force then does not act on the model."""
         return task.strong_convexity if self.penalty is None else 0.0
 
     def on_graph(self, info: GraphInfo) -> Lifted | CappedADMM:

@@ -20,7 +20,7 @@ class Adapted(ModelState, Protocol):
 
     @property
     def psi(self) -> Vec:
-        """(d,) the adapted model, which is sent."""
+        """The adapted model (d,), which is sent."""
 
 
 A = TypeVar("A", bound=Adapted)
@@ -38,7 +38,8 @@ class AdaptThenCombine(Algorithm[A]):
     def adapt(self, x: Vec, state: A | None, task: Task, view: View, ahead: int) -> A:
         """Train from ``x`` (d,), the model after averaging.
 
-        ``state`` is the one before averaging and ``ahead`` 1; before round 0 they are None and 0.
+        ``state`` is the state before averaging, and ``ahead`` is the offset of the round that the training is for,
+        which is 1. Before round 0 they are None and 0.
         """
 
     def init(self, x0: Vec, task: Task, view: View) -> A:
@@ -55,14 +56,14 @@ class AdaptThenCombine(Algorithm[A]):
 
 
 class State(NamedTuple):
-    """Model, adapted model and averaged gradient."""
+    """The model, the adapted model and the moving average of the gradients."""
 
     x: Vec
-    """(d,) after combining: the model"""
+    """(d,) The model, after combining."""
     psi: Vec
-    """(d,) after adapting: sent"""
+    """(d,) The model after adapting, which is sent."""
     m: Vec
-    """(d,) the averaged gradient; (0,) without momentum"""
+    """(d,) The moving average of the gradients, or (0,) without momentum."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,9 +112,9 @@ class Diffusion(AdaptThenCombine[State]):
         if self.momentum:
             gradient = m = self.momentum * m + (1 - self.momentum) * gradient
         psi = mu * gradient
-        # In place where it can be: a network's vector is the largest thing that a rank holds.
+        # Subtract in place if possible, because a neural network's parameters are a rank's largest array.
         return State(x, np.subtract(x, psi, out=psi if psi.dtype == x.dtype else None), m)
 
     def _first(self, x: Vec, task: Task, view: View) -> Vec:
-        """Return the average before any gradient."""
+        """Return the initial moving average, which is the first gradient, or an empty vector without momentum."""
         return task.grad(x, view.batch()) if self.momentum else np.zeros(0, x.dtype)

@@ -1,4 +1,4 @@
-"""Exact diffusion: adapt, correct, combine."""
+"""Exact diffusion, whose rounds adapt, correct and combine the models."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ __all__ = ["ExactDiffusion", "State"]
 
 
 class State(NamedTuple):
-    """Model, adapted model and corrected model."""
+    """The model, the adapted model and the corrected model."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     psi: Vec
-    """(d,) x - mu grad f(x)"""
+    """(d,) The adapted model, x - mu grad f(x)."""
     phi: Vec
-    """(d,) psi + x - psi of the round before: the message"""
+    """(d,) The corrected model, which is sent. It is psi + x minus the psi of the previous round."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,11 +49,11 @@ class ExactDiffusion(Algorithm[State], GraphMethod):
 
     @property
     def needs(self) -> Needs:
-        """Fresh messages and doubly stochastic weights on an undirected graph; without a step size those of 'nids'."""
+        """The requirements on links and weights. Without a step size, they are those of 'nids'."""
         return NEEDS if self.step_size is None else Needs.FRESH | Needs.UNDIRECTED | Needs.DOUBLY_STOCHASTIC
 
     def on_graph(self, info: GraphInfo) -> ExactDiffusion | Lifted:
-        """Return this method, or the one that finds a common step size."""
+        """Return this method if it has a step size, and otherwise 'nids', which finds a common one."""
         return NIDS().on_graph(info) if self.step_size is None else self
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -68,6 +68,6 @@ class ExactDiffusion(Algorithm[State], GraphMethod):
         """Combine, then adapt and correct for the next round."""
         return self._adapt((state.phi + mix()) / 2, state.psi, task, view, 1)
 
-    def _adapt(self, x: Vec, before: Vec, task: Task, view: View, round_offset: int) -> State:
+    def _adapt(self, x: Vec, previous_psi: Vec, task: Task, view: View, round_offset: int) -> State:
         psi = x - step_size(self.step_size, view.round + round_offset, task) * task.grad(x, view.batch(round_offset))
-        return State(x, psi, psi + x - before)
+        return State(x, psi, psi + x - previous_psi)

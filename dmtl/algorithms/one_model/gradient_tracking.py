@@ -19,24 +19,27 @@ from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Recovery, 
 __all__ = ["GradientTracking", "State"]
 
 _SHARE = 0.25
-"""default step size times the largest Lipschitz constant, on networks that change and for mini-batches"""
+"""The default step size times the largest Lipschitz constant, on changing graphs and with mini-batches."""
 _SAFE = 0.45
-"""share of the step at which ranks of equal curvature diverge; half of the least share at which others did"""
+"""The share that is used of the step size at which ranks of equal curvature diverge.
+
+It is half of the smallest share at which ranks of unequal curvature were seen to diverge.
+"""
 _AGAIN = 4
-"""rounds from one exchange of constants to the next on a network that changes"""
+"""The number of rounds between two exchanges of Lipschitz constants on a changing graph."""
 
 
 class State(NamedTuple):
-    """Model, adapted model, tracker, and the gradient that the tracker contains."""
+    """The model, the adapted model, the tracker, and the local gradient that the tracker contains."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     u: Vec
-    """(d,) x - mu y, which is sent"""
+    """(d,) The adapted model x - mu y, which is sent."""
     y: Vec
-    """(d,) the tracker: this rank's estimate of the mean gradient"""
+    """(d,) The tracker, which is this rank's estimate of the mean gradient."""
     g: Vec
-    """(d,) grad f_k(x_k)"""
+    """(d,) The local gradient, grad f_k(x_k)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +61,8 @@ class GradientTracking(Algorithm[State], GraphMethod):
     largest share that was stable on changing graphs too.
     Where tasks differ in scale on a large sparse graph, convergence is certain and slow: use 'nids' there.
     The ranks find L by messages: in as many first rounds as the diameter, and on a network that changes in as many as
-    there are ranks and then in every fourth, the message has L in place of x - mu y, and models rest. With a cap, for
-    Byzantine ranks, each rank keeps to 1 / (4 L) with its own L: no message can change that.
+    there are ranks and then in every fourth, the message has L in place of x - mu y, and models do not move. With a
+    cap, for Byzantine ranks, each rank keeps to 1 / (4 L) with its own L: no message can change that.
 
     Differences from the papers: the optional leak beta and cap, with which
     y_k+ = grad f_k(x_k+) + P((1 - beta) (sum_l w_kl y_l - grad f_k(x_k))), P the projection on the ball of radius cap:
@@ -104,24 +107,24 @@ class GradientTracking(Algorithm[State], GraphMethod):
             )
 
     def on_graph(self, info: GraphInfo) -> Algorithm[Any]:
-        """Return this method, or the one that finds a common step size; with a cap each rank keeps its own."""
+        """Return a wrapper that finds a common step size, or this method if it has a step size or a cap."""
         if self.step_size is not None or self.cap is not None:
             return self
         return CommonStep(self, info)
 
     @property
     def recovery(self) -> Recovery:
-        """A leak repairs the sum of the trackers."""
+        """How a run recovers from a lost rank. It continues with a leak, which repairs the trackers' sum."""
         return Recovery.GOES_ON if self.leak else Recovery.RESTARTS
 
     def exposure(self) -> str:
-        """Return the weakness of a leak without a cap; without a leak ``broken_sum`` has the warning."""
+        """Return a warning about a leak without a cap. Without a leak, ``broken_sum`` gives the warning."""
         if not self.leak or (self.cap is not None and self.cap < np.inf):
             return ""
         return "with a leak recovers from attacks on its trackers, and does not bound them. Give it a cap as well."
 
     def broken_sum(self) -> str:
-        """Return what breaks the invariant for good; nothing does with a leak."""
+        """Return a warning that the trackers' sum can break for good, or an empty string with a leak."""
         if self.leak:
             return ""
         return (
@@ -147,15 +150,15 @@ class GradientTracking(Algorithm[State], GraphMethod):
         return state.u, state.y
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Average both, then add the change of the local gradient to the tracker."""
+        """Average the models and the trackers, then add the change of the local gradient to the tracker."""
         x = mix(0)
         g = task.grad(x, view.batch(1))
         return self._adapt(x, self.tracked(mix(1), state.g, g), g, task, view.round + 1)
 
     def tracked(self, mean: Vec, before: Vec, g: Vec) -> Vec:
-        """Return the new tracker from the average ``mean``, and the last and the new local gradient."""
+        """Return the new tracker from the averaged tracker ``mean`` and the local gradients ``before`` and ``g``."""
         cap = np.inf if self.cap is None else self.cap
-        if not self.leak and cap == np.inf:  # the general form rounds differently
+        if not self.leak and cap == np.inf:  # The general formula rounds differently.
             return mean + (g - before)
         return g + into_ball((1 - self.leak) * (mean - before), cap)
 
@@ -165,13 +168,13 @@ class GradientTracking(Algorithm[State], GraphMethod):
 
 
 class Agreed(NamedTuple):
-    """The state of the method, and what the rank knows of the step size."""
+    """The state of gradient tracking while the ranks agree on a common step size."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     inner: State
     constant: float
-    """the largest Lipschitz constant so far"""
+    """The largest Lipschitz constant that this rank has seen so far."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,8 +182,8 @@ class CommonStep(Wrapped[Agreed]):
     """Gradient tracking with one step size, which the ranks find by messages.
 
     In some rounds the largest Lipschitz constant so far takes the place of the adapted model in the message, in all
-    entries, so that every compressor keeps it. Models rest in these rounds. Trackers are averaged in all rounds, so the
-    invariant holds in all.
+    entries, so that every compressor keeps it. Models do not move in these rounds. Trackers are averaged in every
+    round, so their sum always equals that of the gradients.
     """
 
     inner: GradientTracking
@@ -189,12 +192,12 @@ class CommonStep(Wrapped[Agreed]):
     step_size: ClassVar[None] = None
 
     def init(self, x0: Vec, task: Task, view: View) -> Agreed:
-        """Start at ``x0``, with the local gradient and the local constant."""
+        """Start at ``x0``, with the local gradient and the local Lipschitz constant."""
         g = task.grad(x0, view.batch())
         return self._adapt(x0, g, g, local_constant(None, task, x0), view)
 
     def send(self, state: Agreed, view: View) -> tuple[Vec, ...]:
-        """Send the adapted model or the constant, and the tracker."""
+        """Send the adapted model or the Lipschitz constant, and the tracker."""
         u, y = self.inner.send(state.inner, view)
         return np.full_like(u, state.constant) if self._asks(view.round) else u, y
 
@@ -203,18 +206,18 @@ class CommonStep(Wrapped[Agreed]):
 
     def step(self, state: Agreed, inbox: Inbox, mix: Mix, task: Task, view: View) -> Agreed:
         """Average the trackers, and the models unless the messages hold constants."""
-        x, _, _, g = before = state.inner
+        x, _, _, g = previous_state = state.inner
         constant = state.constant
         if self._asks(view.round):
             constant = largest(constant, inbox.messages[:, 0].max(axis=1), inbox.valid)
         else:
             x = mix(0)
             g = task.grad(x, view.batch(1))
-        return self._adapt(x, self.inner.tracked(mix(1), before.g, g), g, constant, view)
+        return self._adapt(x, self.inner.tracked(mix(1), previous_state.g, g), g, constant, view)
 
     def _asks(self, round: int) -> bool:
-        """Return whether the messages of a round hold constants."""
-        # A rank that joins, or a link that comes back, may bring a larger one at any time.
+        """Return whether the messages of a round hold Lipschitz constants in place of models."""
+        # A rank that joins, or a link that comes back, may bring a larger constant at any time.
         if self.info.changes:
             return round < self.info.ranks or round % _AGAIN == 0
         return round < self.info.diameter
@@ -223,9 +226,9 @@ class CommonStep(Wrapped[Agreed]):
         mu = self._share(view.stochastic) * step(None, 0, constant)
         return Agreed(x, State(x, x - mu * y, y, g), constant)
 
-    def _share(self, stochastic: bool) -> float:
+    def _share(self, is_stochastic: bool) -> float:
         """Return the step size times the largest Lipschitz constant."""
-        lowest = self.info.lowest
-        if self.info.changes or stochastic:
-            return min(_SHARE, 1 + lowest)
-        return 1.0 if lowest >= 0 else min(1.0, _SAFE * (1 - lowest**2) / -lowest)
+        min_eigenvalue = self.info.lowest
+        if self.info.changes or is_stochastic:
+            return min(_SHARE, 1 + min_eigenvalue)
+        return 1.0 if min_eigenvalue >= 0 else min(1.0, _SAFE * (1 - min_eigenvalue**2) / -min_eigenvalue)

@@ -1,4 +1,4 @@
-"""NIDS: a step size for composite consensus problems that does not depend on the network."""
+"""NIDS, a method for composite consensus problems whose step size does not depend on the graph."""
 
 from __future__ import annotations
 
@@ -21,42 +21,42 @@ class State(NamedTuple):
     """The variables, the gradient at them, and the dual of the consensus constraint."""
 
     u: Vec
-    """(p,) the private variable"""
+    """(p,) The private variable."""
     z: Mat
-    """(copies, q) the shared variable"""
+    """(copies, q) The shared variable."""
     gu: Vec
-    """(p,) the gradient by u"""
+    """(p,) The gradient with respect to u."""
     gz: Mat
-    """(copies, q) the gradient by z"""
+    """(copies, q) The gradient with respect to z."""
     y: Mat
-    """(copies, q) the dual times the step; its sum over the network is 0"""
+    """(copies, q) The dual times the step size. Its sum over all ranks is 0."""
     ahead: Mat
-    """(copies, q) 2 z - v + y - a gz, which is averaged"""
+    """(copies, q) The extrapolated shared variable 2 z - v + y - a gz, which the ranks average."""
 
 
 class NIDSEngine(Engine):
-    """NIDS on any lift."""
+    """NIDS on the lifted form of any penalty."""
 
     __slots__ = ()
 
     def start(self, u: Vec, z: Mat, here: Local) -> State:
-        """Take a step of the proximal gradient method, with duals of 0."""
+        """Take a first proximal gradient step on ``here``, this rank's term of the problem, with duals of 0."""
         return self._take_step(u, z, *here.grad(u, z), np.zeros_like(z), here)
 
     def message(self, state: State) -> Mat:
         """Return the extrapolated z."""
         return state.ahead
 
-    def step(self, state: State, mixed: Mat, here: Local) -> State:
-        """Subtract the change by mixing from the dual, then take a step."""
+    def step(self, state: State, mixed: Mat, local_term: Local) -> State:
+        """Subtract the change that mixing made from the dual, then take a proximal gradient step."""
         y = state.y - (state.ahead - mixed)
-        return self._take_step(state.u, state.z, state.gu, state.gz, y, here)
+        return self._take_step(state.u, state.z, state.gu, state.gz, y, local_term)
 
-    def _take_step(self, u: Vec, z: Mat, gu: Vec, gz: Mat, y: Mat, here: Local) -> State:
-        a = 1 / here.smoothness
+    def _take_step(self, u: Vec, z: Mat, gu: Vec, gz: Mat, y: Mat, local_term: Local) -> State:
+        a = 1 / local_term.smoothness
         v = z - a * gz + y
-        u, z = here.lift.prox(u - a * gu, v, a)
-        gu, gz = here.grad(u, z)
+        u, z = local_term.lift.prox(u - a * gu, v, a)
+        gu, gz = local_term.grad(u, z)
         return State(u, z, gu, gz, y, 2 * z - v + y - a * gz)
 
 

@@ -15,12 +15,12 @@ __all__ = ["PairwiseGossip", "State", "proposal"]
 
 
 class State(NamedTuple):
-    """Model and adapted model."""
+    """The model and the adapted model."""
 
     x: Vec
-    """(d,) after averaging: the model"""
+    """(d,) The model, after averaging."""
     psi: Vec
-    """(d,) after adapting, which is sent"""
+    """(d,) The model after adapting, which is sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class PairwiseGossip(Algorithm[State]):
         check_schedule(self.step_size, "'pairwise-gossip' step_size")
 
     def exposure(self) -> str:
-        """Return that there is no defence."""
+        """Return the warning that the method has no defence."""
         return "has no defence: it averages with a Byzantine rank as with any other."
 
     def message_shape(self, task: Task) -> tuple[int, int]:
@@ -75,15 +75,15 @@ class PairwiseGossip(Algorithm[State]):
         return State(x0, self._adapt(x0, task, view, 0))
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
-        """Send the adapted model and the number of the rank proposed to."""
+        """Send the adapted model and the rank of the proposed partner."""
         return (np.append(state.psi, state.psi.dtype.type(proposal(view))),)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average with the neighbour if the proposal is mutual, then adapt for the next round."""
-        proposed = inbox.rows[0][0, -1]
-        paired = (np.asarray(view.sources) == proposed) & (inbox.messages[:, 0, -1] == view.rank) & inbox.valid
+        partner = inbox.rows[0][0, -1]
+        is_paired = (np.asarray(view.sources) == partner) & (inbox.messages[:, 0, -1] == view.rank) & inbox.valid
         x = state.psi
-        for row in np.flatnonzero(paired):
+        for row in np.flatnonzero(is_paired):
             x = (x + inbox.messages[row, 0, :-1]) / 2
         return State(x, self._adapt(x, task, view, 1))
 
@@ -93,12 +93,12 @@ class PairwiseGossip(Algorithm[State]):
 
 
 def proposal(view: View) -> int:
-    """Return the neighbour whose edge has this round's largest draw; -1 without neighbours."""
-    return max(view.sources, key=lambda other: _draw(view, other), default=-1)
+    """Return the neighbour whose edge has this round's largest random number, or -1 without neighbours."""
+    return max(view.sources, key=lambda neighbour: _draw(view, neighbour), default=-1)
 
 
-def _draw(view: View, other: int) -> float:
-    """Return the edge's draw in [0, 1), which is the same at both ends."""
-    low, high = sorted((view.rank, other))
-    edge = high * high + low  # a different number for each pair low < high
+def _draw(view: View, neighbour: int) -> float:
+    """Return this round's random number in [0, 1) for the edge to a neighbour. Both ends draw the same number."""
+    low, high = sorted((view.rank, neighbour))
+    edge = high * high + low  # Each pair low < high gets a different number.
     return float(stream(view.seed, Purpose.GRAPH, edge, view.round).random())

@@ -19,14 +19,17 @@ __all__ = ["PDMM", "State"]
 
 
 class State(NamedTuple):
-    """Model and auxiliary edge variables."""
+    """The model and the auxiliary variables of the edges."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     z: Mat
-    """(k, d) z_ij: the averaged messages of neighbour j to this rank i, with the sign A_ij = 1 if i < j, else -1"""
+    """(k, d) z_ij, the moving average of neighbour j's messages to this rank i.
+
+    Its sign convention is A_ij = 1 if i < j, and otherwise -1.
+    """
     silence: Counts
-    """(k,) the rounds since each neighbour's last message"""
+    """(k,) The number of rounds since each neighbour's last message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +51,7 @@ class PDMM(Algorithm[State], Capped):
 
     A missing message leaves z_ij as it was. So the limit stays exact on time-varying graphs, and where single messages
     are lost (measured to 1e-10 with a tenth lost; Heusdens and Zhang, 2024, on random updates). A neighbour that has
-    never spoken, or not for most of the run, counts as absent, and the dual of its edge is 0.
+    never sent a message, or none for most of the run, counts as absent, and the dual of its edge is 0.
 
     Differences from the papers: the optional cap keeps the dual u_ij of each edge, which is the same at both ends, in a
     ball. With a the graph's edge weights, which are 1 if it has none, the last step of the update becomes:
@@ -97,11 +100,11 @@ class PDMM(Algorithm[State], Capped):
 
     @property
     def needs(self) -> Needs:
-        """A proximal map and fresh messages in both directions; with a cap it asks the screen."""
+        """The method needs a proximal map and fresh messages in both directions. With a cap, it uses the screen."""
         return Needs.PROX | Needs.UNDIRECTED | Needs.FRESH | self.screening
 
     def exposure(self) -> str:
-        """Return the weakness of the method without a cap."""
+        """Return a warning if the method has no cap, and otherwise an empty string."""
         if self.largest < np.inf:
             return ""
         return "has duals that an attack can move without bound. Give it a cap, pdmm:cap=0.1, or use 'network-lasso'."
@@ -118,11 +121,11 @@ class PDMM(Algorithm[State], Capped):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the messages into z, then solve the local problem."""
         valid = inbox.valid
-        received = np.where(valid[:, None], inbox.messages[:, 0], state.z)
-        z = state.z + self.theta * (received - state.z)
+        messages = np.where(valid[:, None], inbox.messages[:, 0], state.z)
+        z = state.z + self.theta * (messages - state.z)
         if self.cap is not None:
-            radius = radii(self.cap, self._trust(state, received, valid, mix, view), view)
-            z = self._project(z, state, received, valid, radius, view)
+            radius = radii(self.cap, self._trust(state, messages, valid, mix, view), view)
+            z = self._project(z, state, messages, valid, radius, view)
         signs = orientation(view)
         silence = count_silence(state.silence, valid)
         z = np.where(find_absent(silence, view)[:, None], -self.rho * signs[:, None] * state.x, z)
@@ -136,10 +139,11 @@ class PDMM(Algorithm[State], Capped):
         return self.rho * orientation(view)[:, None] * models
 
     def _messages(self, state: State, view: View) -> Mat:
+        """Return the message y_ij (k, d) for each neighbour j."""
         return state.z + 2 * self.rho * orientation(view)[:, None] * state.x
 
     def _trust(self, state: State, messages: Mat, valid: Mask, mix: Mix, view: View) -> Vec:
-        """Return the screen's trust (k,) in the models that the messages stand for; 1 where there is no message."""
+        """Return the screen's trust (k,) in the models that the messages imply, or 1 where a message is missing."""
         if not (self.asks and valid.shape[0]):
             return np.ones_like(view.couplings)
         models = self._read_models(state, messages[:, None], view)
@@ -151,12 +155,12 @@ class PDMM(Algorithm[State], Capped):
 
         The other rows keep the plain update, which rounds differently.
         """
-        local = self.rho * orientation(view)[:, None] * state.x
-        dual = np.where(valid[:, None], (self._messages(state, view) + messages) / 2, state.z + local)
-        projected = into_balls(dual, radius)
-        over = (projected != dual).any(axis=1)
+        model_terms = self.rho * orientation(view)[:, None] * state.x
+        dual = np.where(valid[:, None], (self._messages(state, view) + messages) / 2, state.z + model_terms)
+        projected_dual = into_balls(dual, radius)
+        is_outside = (projected_dual != dual).any(axis=1)
         step = np.where(valid, 2 * self.theta, 1.0).astype(z.dtype)[:, None]
-        return np.where(over[:, None], state.z + step * (projected - local - state.z), z)
+        return np.where(is_outside[:, None], state.z + step * (projected_dual - model_terms - state.z), z)
 
     def _solve(self, x: Vec, z: Mat, silence: Counts, task: Task, signs: Vec) -> State:
         prox = cast(Proximable, task).prox
@@ -168,5 +172,5 @@ class PDMM(Algorithm[State], Capped):
 
 
 def orientation(view: View) -> Vec:
-    """Return A_ij of this rank i for each neighbour j, (k,): 1 if i < j, else -1."""
+    """Return the sign A_ij (k,) of this rank i for each neighbour j, which is 1 if i < j and otherwise -1."""
     return np.where(make_array(view.sources, view.rank) > view.rank, 1, -1).astype(view.weights.dtype)

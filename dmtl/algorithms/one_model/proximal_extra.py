@@ -22,35 +22,35 @@ class State(NamedTuple):
     """The variables, the gradient at them, and the dual of the consensus constraint."""
 
     u: Vec
-    """(p,) the private variable"""
+    """(p,) The private variable."""
     z: Mat
-    """(copies, q) the shared variable, which is averaged"""
+    """(copies, q) The shared variable, which the ranks average."""
     gu: Vec
-    """(p,) the gradient by u"""
+    """(p,) The gradient with respect to u."""
     gz: Mat
-    """(copies, q) the gradient by z"""
+    """(copies, q) The gradient with respect to z."""
     y: Mat
-    """(copies, q) the dual times the step; its sum over the network is 0"""
+    """(copies, q) The dual times the step size. Its sum over all ranks is 0."""
 
 
 class ExtraEngine(Engine):
-    """PG-EXTRA on any lift; on a smooth lift it is EXTRA."""
+    """PG-EXTRA on the lifted form of any penalty. If that form is smooth, this is EXTRA."""
 
     __slots__ = ()
 
     def start(self, u: Vec, z: Mat, here: Local) -> State:
-        """Start with duals of 0."""
+        """Return the initial state, whose duals are 0. ``here`` is this rank's term of the problem."""
         return State(u, z, *here.grad(u, z), np.zeros_like(z))
 
     def message(self, state: State) -> Mat:
-        """Return z."""
+        """Return the shared variable z."""
         return state.z
 
-    def step(self, state: State, mixed: Mat, here: Local) -> State:
-        """Take a step from the average, and subtract half of the change by mixing from the dual."""
-        a = 1 / here.smoothness
-        u, z = here.lift.prox(state.u - a * state.gu, mixed - a * state.gz + state.y, a)
-        return State(u, z, *here.grad(u, z), state.y - (state.z - mixed) / 2)
+    def step(self, state: State, mixed: Mat, local_term: Local) -> State:
+        """Take a step from the average, and subtract half of the change that mixing made from the dual."""
+        a = 1 / local_term.smoothness
+        u, z = local_term.lift.prox(state.u - a * state.gu, mixed - a * state.gz + state.y, a)
+        return State(u, z, *local_term.grad(u, z), state.y - (state.z - mixed) / 2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +123,6 @@ class ProximalExtra(ConsensusSolver):
 
 
 def check_smooth(method: str, penalty: Penalty | None) -> None:
-    """Raise ConfigError for a penalty whose lift is not smooth."""
+    """Raise ConfigError for a penalty whose lifted form is not smooth."""
     if not lift_of(penalty, 1).smooth:
         raise ConfigError(f"'{method}' has penalty={penalty}, which is not smooth. Use 'mean', or 'pg-extra'.")
