@@ -1,5 +1,13 @@
 """Multi-task learning without a master.
 
+``fit`` analyses a table, whereas ``simulate`` and ``run_study`` compare methods. As ``algorithm``, choose
+
+* ``auto`` for the best models, neural networks included;
+* ``empirical-bayes`` for linear models, if no summary such as X'X may leave a site;
+* ``laplacian:strength=auto`` to study screens, attacks and topologies.
+
+With all three, sites exchange models and by default the means and variances of their columns.
+
 The names below are loaded when they are first used: ``import dmtl`` costs no more than Python itself, because a
 thousand ranks import it from one file system at the same time. Components are in the packages of their kind:
 ``dmtl.algorithms.Diffusion``, ``dmtl.screens.Median``, ``dmtl.attacks.SignFlip`` ...

@@ -1,4 +1,4 @@
-"""``dmtl list``: an overview of the kinds of components, or one line for each component; methods by family."""
+"""``dmtl list``: an overview of the kinds of components, or one line for each component."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ import click
 
 from dmtl.cli._console import fold, print_json, print_table, width
 from dmtl.cli._docstrings import Page, kind_of, read
+from dmtl.cli.show import KNOWLEDGE, read_knowledge
 from dmtl.experiment.accepted import OPTIONS, OWN_LOOP, accepted
-from dmtl.experiment.families import RECOMMENDED, families, family_of, is_recommended
+from dmtl.experiment.families import RECOMMENDATIONS, families, family_of, is_recommended
 from dmtl.experiment.registry import kinds, names
 from dmtl.network.generators.files import bundled_sources
 
@@ -52,6 +53,8 @@ def print_list(kind: str | None, as_json: bool, everything: bool = False) -> Non
             click.echo()
         if each == METHOD:
             _print_methods(with_options=bool(kind))
+        elif each == "attack":
+            _print_attacks()
         else:
             title = "task, the kind that --loss takes" if each == "task" else each
             print_table(title, [(page.name, page.summary) for page in _read_pages(each)])
@@ -62,7 +65,7 @@ def _print_overview() -> None:
     rows = [("loss" if kind == "task" else kind, f"{len(names(kind)):3}", text) for kind, text in about.items()]
     print_table("Kinds of components", rows)
     click.echo()
-    print_table("Recommended methods", [(name, read(METHOD, name).summary) for name in RECOMMENDED])
+    print_table("Recommended methods", list(RECOMMENDATIONS.items()))
     click.echo()
     further = "'dmtl list KIND' names all of a kind, 'dmtl list --all' everything, and 'dmtl show NAME' explains one."
     for line in fold(further, width()):
@@ -77,8 +80,7 @@ def _list_options(page: Page) -> list[str] | None:
 def _print_methods(with_options: bool) -> None:
     """Print the methods by family, and what their marks mean."""
     for family in families(METHOD):
-        for line in fold(f"{METHOD}, {family.name}: {family.about}", width()):
-            click.secho(line, bold=True)
+        _print_heading(f"{METHOD}, {family.name}: {family.about}")
         pages = [read(METHOD, name) for name in family.members]
         print_table(
             "", [(_mark(page), *([_format_options(page)] if with_options else []), page.summary) for page in pages]
@@ -90,8 +92,26 @@ def _print_methods(with_options: bool) -> None:
         legend += "With S, --screen auto defends it against Byzantine ranks."
     else:
         legend = "'dmtl list algorithms' shows which options each method accepts."
-    for line in fold(f"*: recommended. {legend}", width()):
+    choices = "; ".join(f"{spec} {purpose}" for spec, purpose in RECOMMENDATIONS.items())
+    for line in (*fold(f"*: recommended: {choices}.", width()), *fold(legend, width())):
         click.echo(line)
+
+
+def _print_attacks() -> None:
+    """Print the attacks by what the attacker knows with their default settings, from the least to the most."""
+    groups: dict[str, list[Page]] = {knowledge: [] for knowledge in KNOWLEDGE.values()}
+    for page in _read_pages("attack"):
+        groups.setdefault(read_knowledge(page), []).append(page)
+    for number, knowledge in enumerate(filter(groups.get, groups)):
+        if number:
+            click.echo()
+        _print_heading(f"attack, by an attacker who knows {knowledge}")
+        print_table("", [(page.name, page.summary) for page in groups[knowledge]])
+
+
+def _print_heading(text: str) -> None:
+    for line in fold(text, width()):
+        click.secho(line, bold=True)
 
 
 def _mark(page: Page) -> str:

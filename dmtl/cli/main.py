@@ -68,12 +68,18 @@ class _Grouped(click.Group):
 def cli() -> None:
     """Learn a model for each of many related tasks, such as clinics or schools, without pooling their data.
 
+    'fit' analyses a table, whereas 'run' and 'study' compare methods.
+
     \b
     Start with a table:
       dmtl fit table.csv --target COLUMN --task COLUMN --out model
     Or with an attack and a defence:
-      dmtl run --data digits --topology complete --rounds 300 \\
+      dmtl run --data exam --tasks 0-9 --topology random-regular:d=6 \\
+          --algorithm laplacian:strength=auto \\
           --byzantine 2 --attack sign-flip --screen median
+
+    As --algorithm, choose auto for the best models, neural networks included. Choose empirical-bayes for linear models,
+    if no summary such as X'X may leave a site. Choose laplacian:strength=auto to study screens, attacks and topologies.
 
     Each task is a rank: a process under mpirun or srun, or simulated with all others in one process. Methods, graphs,
     screens and attacks are written NAME or NAME:VALUE,KEY=VALUE, such as torus:2x4 or diffusion:step_size=0.1;

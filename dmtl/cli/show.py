@@ -1,19 +1,20 @@
 """``dmtl show``: the manual page of a component, made from its docstring and settings.
 
-The page is the component's docstring. Its first line is a sentence. Then come the problem, the update in the symbols of
-the paper, the differences from the paper, the message, and the source. Formulas are plain text, such as
-``x_k+ = x_k - mu grad f_k(x_k)``, which the site typesets. Other facts, such as a proven bound or the units of
-settings, are members of the class.
+The page is the component's docstring. Its first line is a sentence on the purpose, below which an example is printed.
+Then come the problem, the update in the symbols of the paper, the differences from the paper, the message, and the
+source. Formulas are plain text, such as ``x_k+ = x_k - mu grad f_k(x_k)``, which the site typesets. Other facts, such
+as a proven bound or the units of settings, are members of the class.
 """
 
 from __future__ import annotations
 
 import inspect
+import re
 from typing import Any
 
 import click
 
-from dmtl.cli._console import print_table, width
+from dmtl.cli._console import fold, print_table, width
 from dmtl.cli._docstrings import Page, Setting, kind_of, read, rewrap
 from dmtl.core._component import Component
 from dmtl.core.errors import unknown
@@ -21,14 +22,15 @@ from dmtl.core.types import Needs
 from dmtl.experiment._aliases import describe_absent
 from dmtl.experiment._translation import translate
 from dmtl.experiment.accepted import accepted, recovery_of
-from dmtl.experiment.families import family_of, is_recommended
+from dmtl.experiment.families import RECOMMENDATIONS, family_of, is_recommended
 from dmtl.experiment.registry import find, kinds, look_up_alias, names, where
 from dmtl.experiment.specs import Explained
 from dmtl.experiment.user_code import is_place
+from dmtl.formats.table import SETTINGS
 from dmtl.network.generators.files import bundled
 from dmtl.results.report.reader import spec_text
 
-__all__ = ["NEEDS", "example", "print_page", "properties"]
+__all__ = ["KNOWLEDGE", "NEEDS", "example", "print_page", "properties", "read_knowledge"]
 
 NEEDS = {
     Needs.PROX: "a task with a proximal map",
@@ -101,7 +103,7 @@ def example(page: Page) -> str:
     has_example = inspect.isclass(page.component) and issubclass(page.component, Component)
     given = dict(page.component.example) if has_example else {}
     missing = {setting.name: setting.name.upper() for setting in page.settings if setting.required}
-    spec = spec_text({"name": page.name, **missing, **given})
+    spec = _find_recommendation(page) or spec_text({"name": page.name, **missing, **given})
     kind = page.kind
     is_also_topology = kind == "time-varying" and page.name in names("topology")
     if is_also_topology and "time_varying" in vars(find("topology", page.name)):
@@ -111,11 +113,34 @@ def example(page: Page) -> str:
 
 def _print(page: Page) -> None:
     click.secho(f"{page.name} ({page.kind})", bold=True)
-    click.echo(f"\n{rewrap(page.doc, width())}\n" if page.doc else "")
-    if page.settings:
-        print_table("settings", [_row(setting) for setting in page.settings])
+    purpose, _, definition = page.doc.partition("\n\n")
+    click.echo(f"\n{rewrap(purpose, width())}" if purpose else "")
+    if recommendation := _find_recommendation(page):
+        click.echo("\n".join(fold(f"Choose {recommendation} {RECOMMENDATIONS[recommendation]}.", width())))
+    click.echo()
+    print_table("", [("example", example(page))])
+    click.echo(f"\n{rewrap(definition, width())}\n" if definition else "")
+    if rows := [_row(setting) for setting in page.settings if not _is_for_earlier_formats(page, setting)]:
+        print_table("settings", rows)
         click.echo()
-    print_table("", [*properties(page), ("source", where(page.kind, page.name)), ("example", example(page))])
+    print_table("", [*properties(page), ("source", where(page.kind, page.name))])
+
+
+def _find_recommendation(page: Page) -> str:
+    """Return the recommended form of a method, or an empty string for any other component."""
+    specs = (spec for spec in RECOMMENDATIONS if page.kind == "algorithm" and spec.partition(":")[0] == page.name)
+    return next(specs, "")
+
+
+def _is_for_earlier_formats(page: Page, setting: Setting) -> bool:
+    """Return whether a setting exists only so that stored runs keep their behaviour.
+
+    The table of formats then gives it another value than its default. That also holds for some real choices, such as
+    ``solver``, so its description must name the format or release that it restores.
+    """
+    rows = (additions.get(f"{page.kind} {page.name}", {}) for additions in SETTINGS.values())
+    has_earlier_value = any(row.get(setting.name, setting.default) != setting.default for row in rows)
+    return has_earlier_value and bool(re.search(r"\b(formats?|release)\s+\d", setting.doc))
 
 
 def _row(setting: Setting) -> tuple[str, str, str, str]:
@@ -144,6 +169,17 @@ def properties(page: Page) -> list[tuple[str, str]]:
             rushing = "yes: it receives the messages of a round before it sends" if rushing else "no"
         return [("knowledge", KNOWLEDGE.get(knowledge, knowledge)), ("rushing", rushing)]
     return _capacity(page) if page.kind in ("screen", "pre-screen") else []
+
+
+def read_knowledge(page: Page) -> str:
+    """Return the words for the knowledge that an attack declares with its default settings."""
+    if page.component is None:
+        return "an unknown amount, because the attack cannot be imported"
+    knowledge: str = _read_attribute(page.component, "knowledge")
+    has_defaults = not any(setting.required or setting.type == "Attack" for setting in page.settings)
+    if knowledge not in KNOWLEDGE and has_defaults:
+        knowledge = page.component().knowledge
+    return KNOWLEDGE.get(knowledge, knowledge)
 
 
 def _describe_standing(page: Page) -> list[tuple[str, str]]:

@@ -1,6 +1,7 @@
 """The families of methods, screens and attacks, and the methods to try first.
 
-``dmtl list`` and the reference take their groups from here. A component of another package belongs to no family.
+The reference takes its groups from here, and ``dmtl list`` those of methods. A component of another package belongs to
+no family.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from dmtl.experiment.registry import names
 __all__ = [
     "DEFENDED_RELATIVES",
     "FAMILIES",
+    "RECOMMENDATIONS",
     "RECOMMENDED",
     "Family",
     "families",
@@ -111,11 +113,16 @@ FAMILIES: Mapping[str, tuple[Family, ...]] = MappingProxyType(
 )
 """The families of each kind of component, in the order in which they are shown."""
 
-RECOMMENDED = (
-    *("auto", "mixed-model", "empirical-bayes", "relationship", "trace-norm", "joint-sparse", "median-pull"),
-    *("laplacian", "network-lasso", "local", "diffusion", "nids", "local-gossip", "gt-adam", "resilient-mtl", "fedem"),
+RECOMMENDATIONS: Mapping[str, str] = MappingProxyType(
+    {
+        "auto": "for the best models, neural networks included",
+        "empirical-bayes": "for linear models, if no summary such as X'X may leave a site",
+        "laplacian:strength=auto": "to study screens, attacks and topologies",
+    }
 )
-"""The methods to try first. They are listed in this order within their families."""
+"""The methods to try first, as ``--algorithm`` takes them, and the purpose of each."""
+RECOMMENDED = tuple(spec.partition(":")[0] for spec in RECOMMENDATIONS)
+"""The names of these methods. They are listed in this order within their families."""
 _WITHOUT_DEFENCE = {
     "trace-norm": "central-fista central-ista central-pnopt central-sparsa dgsp dnsp frank-wolfe",
     "joint-sparse": "dirty",

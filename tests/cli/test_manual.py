@@ -13,16 +13,25 @@ from dmtl.cli._console import format_bytes, format_ranks, print_table
 from dmtl.cli._docstrings import kind_of, read
 from dmtl.cli.main import cli
 from dmtl.cli.options import reader
-from dmtl.cli.show import NEEDS, example
+from dmtl.cli.show import KNOWLEDGE, NEEDS, example
 from dmtl.core.types import Needs
 from dmtl.experiment import registry
 from dmtl.experiment.config import load
-from dmtl.experiment.families import RECOMMENDED
+from dmtl.experiment.families import RECOMMENDATIONS
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import kinds, names, where
 from dmtl.experiment.specs import settings
 from dmtl.network.generators.files import bundled
 from tests.support.commands import dmtl
+
+SWITCHES_OF_EARLIER_FORMATS = {
+    *(("file", switch) for switch in ("guessed", "revised", "by_codes", "strict", "by_names")),
+    ("samples", "revised"),
+    ("empirical-bayes", "hedged"),
+    ("median-pull", "lasting"),
+    ("relationship-network", "by_tensors"),
+    ("shared-subspace", "settles"),
+}
 
 
 def output(*arguments):
@@ -57,10 +66,14 @@ def test_every_component_has_a_page_with_a_summary_and_all_settings(kind):
         assert [setting.name for setting in page.settings] == list(settings(kind, name)), name
         assert [setting.name for setting in page.settings if not setting.doc] == [], name
         assert text.startswith(f"{name} ({kind})\n")
-        for part in (page.doc, where(kind, name), example(page)):
-            assert part in text, name
+        purpose, _, definition = page.doc.partition("\n\n")
+        places = [text.index(part) for part in (purpose, example(page), definition, where(kind, name)) if part]
+        assert places == sorted(places), name
         rows = text.splitlines()
         for setting in page.settings:
+            if (name, setting.name) in SWITCHES_OF_EARLIER_FORMATS:
+                assert not any(row.startswith(f"  {setting.name} ") for row in rows)
+                continue
             row = next(row for row in rows if row.startswith(f"  {setting.name} "))
             assert setting.values in row
             assert setting.doc.splitlines()[0] in row
@@ -95,8 +108,39 @@ def test_the_plain_list_counts_every_kind_and_fits_on_a_page():
     listed = output("list")
     counts = dict(re.findall(r"^  (\S+) +(\d+)  ", listed, re.MULTILINE))
     assert {kind_of(kind): int(count) for kind, count in counts.items()} == {kind: len(names(kind)) for kind in kinds()}
-    assert all(f"\n  {name} " in listed for name in RECOMMENDED)
     assert len(listed.split()) < 500
+
+
+def test_the_same_three_methods_are_recommended_everywhere():
+    assert list(RECOMMENDATIONS) == ["auto", "empirical-bayes", "laplacian:strength=auto"]
+    common = [output("--help"), output("list"), output("list", "algorithms"), sys.modules["dmtl"].__doc__]
+    for spec, purpose in RECOMMENDATIONS.items():
+        for text in (*common, output("show", spec, "--kind", "algorithm")):
+            assert f"{spec} {purpose}" in " ".join(text.replace("`", "").replace("-\n  ", "-").split())
+    assert "'fit' analyses a table, whereas 'run' and 'study' compare methods." in common[0]
+
+
+def test_attacks_are_listed_by_the_knowledge_that_they_declare():
+    groups = {}
+    for block in output("list", "attacks").split("\n\n"):
+        heading, *rows = block.splitlines()
+        groups[heading.partition(" knows ")[2]] = [row.split()[0] for row in rows]
+    assert groups.pop("what its inner attack must know") == ["dual", "sleeper"]
+    assert list(groups) == [KNOWLEDGE[level] for level in ("own", "rushing", "omniscient")]
+    assert "sign-flip" in groups[KNOWLEDGE["own"]]
+    for knowledge, members in groups.items():
+        for name in members:
+            attack = read("attack", name).component
+            assert KNOWLEDGE[attack(**attack.example).knowledge] == knowledge, name
+
+
+def test_a_switch_that_the_page_omits_still_works_and_is_in_the_json():
+    assert "hedged" not in output("show", "empirical-bayes")
+    assert plan(load({"algorithm": "empirical-bayes:hedged=false"})).config.algorithm["hedged"] is False
+    (graph,) = (
+        entry for entry in json.loads(output("list", "graphs", "--json"))["topology"] if entry["name"] == "file"
+    )
+    assert "by_names" in [setting["name"] for setting in graph["settings"]]
 
 
 @pytest.mark.parametrize("command", ["fit", "run"])

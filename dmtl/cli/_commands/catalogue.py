@@ -33,7 +33,7 @@ def list_components(kind: str | None, everything: bool, as_json: bool) -> None:
 def show(name: str, kind: str | None) -> None:
     """Show the manual page of a method or other component.
 
-    It has the definition, the settings, the source and an example.
+    It has the purpose, an example, the definition, the settings and the source.
     """
     from dmtl.cli.show import print_page
 
