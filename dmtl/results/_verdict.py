@@ -132,8 +132,8 @@ def _list_figures(
     ]
     if worst.rise > 0:
         clauses.append(
-            f"worst off is {name_sites([harm.worst_rank], labels)}, with {len(attackers.intersection(sources))} "
-            f"of {len(sources)} neighbours Byzantine: {_compare(worst)}"
+            f"compared with that silent run, worst off is {name_sites([harm.worst_rank], labels)}, "
+            f"with {len(attackers.intersection(sources))} of {len(sources)} neighbours Byzantine: {_compare(worst)}"
         )
     if harm.is_hidden:
         rank = max(influences, key=lambda rank: influences[rank].rise)

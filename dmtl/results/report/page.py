@@ -238,9 +238,10 @@ def _pictures(runs: Sequence[Run], summaries: Sequence[RunReport], table: Grid |
         return heat
     stream = streams(summaries)
     alt = "Errors on new rows by round, mean and range over honest ranks. The last values are in the table."
+    caption = _CURVES + _PERSONALISED * any(run.config.get("personalise") for run in runs)
     return [
         *_pictures_of_test_rows(summaries),
-        Picture("overview", "curves.png", png(curves(summaries)), "Learning curves", _curves_alt(summaries), _CURVES),
+        Picture("overview", "curves.png", png(curves(summaries)), "Learning curves", _curves_alt(summaries), caption),
         *([Picture("overview", "stream.png", png(stream), "Errors on new rows", alt, _STREAM)] if stream else []),
         *heat,
         *_pictures_of_tuning(runs, summaries),
@@ -335,6 +336,9 @@ _CURVES = (
     "messages of neighbours. A training loss that falls while the test error rises is overfitting. Disagreement that "
     "remains means that the tasks differ or that Byzantine ranks keep honest ones apart. An axis is logarithmic if its "
     "values span more than a factor of ten; values above 1e12, of diverged runs, are not drawn."
+)
+_PERSONALISED = (
+    " In a run that personalises, the last point shows the models after that step, so its curves can jump there."
 )
 _STREAM = (
     "Each row is predicted before it is learned from. Left: error on all rows up to a round. Right: error on the rows "

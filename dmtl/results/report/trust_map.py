@@ -19,19 +19,21 @@ if TYPE_CHECKING:
     from matplotlib.colors import Colormap
     from matplotlib.figure import Figure
 
-__all__ = ["TRUST", "draw_trust", "trust_colours", "trust_map"]
+__all__ = ["RELATIVE_USE", "TRUST", "compute_relative_use", "draw_trust", "trust_colours", "trust_map"]
 
 Positions = dict[int, NDArray[np.float64]]
 """(2,) where each rank is drawn"""
 
 TRUST = "trust of the receiver in the sender"
 """label of the colour bar"""
+RELATIVE_USE = "use of a message / an even share"
+"""The label of the colour bar for ``compute_relative_use``."""
 MOST_NAMES = 60
 """ranks up to which nodes have names"""
 _FEW = 12
 """Up to so many ranks a random or given graph is drawn on a circle, where no link crosses a rank or its name."""
 UNJUDGED = "#bbbbbb"
-_FAINT = 0.3
+_FAINT = 0.45
 """The opacity of the other links in a run that has links from Byzantine ranks."""
 
 
@@ -42,17 +44,31 @@ def trust_colours(unjudged: str = UNJUDGED) -> Colormap:
     return colormaps["viridis_r"].with_extremes(bad=unjudged)
 
 
+def compute_relative_use(trust: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Return one receiver's trust in each of its k neighbours as a multiple of an even share.
+
+    A median uses only a small part of every message, so its trust is low even in honest senders. The even share is the
+    mean trust, but at least 1 / (k + 1), so that a receiver that rejects nearly everything does not seem to use it.
+    """
+    judged = trust[np.isfinite(trust)]
+    even_share = max(float(judged.sum()) / max(len(judged), 1), 1 / (len(trust) + 1))
+    return trust / even_share
+
+
 def trust_map(run: Run, title: str) -> Figure:
-    """Return the graph; each arrow has the colour of the receiver's trust in the sender at the last evaluation."""
+    """Return the graph; each arrow has the colour of the relative use of its message at the last evaluation."""
     growth = float(np.clip(run.size / MANY_RANKS, 1, 2.5)) ** 0.5  # Each rank keeps its area, up to a page's width.
     figure = new_figure(4.4, 4.0) if run.size <= _FEW else new_figure(6.4 * growth, 5.4 * growth)
     axes = figure.add_subplot()
-    _add_legend(figure, axes, run, draw_trust(axes, run, title))
+    _add_legend(figure, axes, run, draw_trust(axes, run, title, is_relative=True))
     return figure
 
 
-def draw_trust(axes: Axes, run: Run, title: str, scale: float = 1.0) -> ScalarMappable:
-    """Draw the graph of ``trust_map`` into some axes, with ranks of that ``scale``, and return its colour scale."""
+def draw_trust(axes: Axes, run: Run, title: str, scale: float = 1.0, is_relative: bool = False) -> ScalarMappable:
+    """Draw the graph into some axes, with ranks of that ``scale``, and return its colour scale.
+
+    The colours show the trust itself, or if it ``is_relative`` that of ``compute_relative_use``.
+    """
     from matplotlib.cm import ScalarMappable
     from matplotlib.colors import Normalize
 
@@ -64,9 +80,12 @@ def draw_trust(axes: Axes, run: Run, title: str, scale: float = 1.0) -> ScalarMa
     size = scale**2 * float(np.clip(4400 / run.size, 25, 220))
     colours = ScalarMappable(Normalize(0, 1), trust_colours())
     for rank in run.ranks:
-        _draw_arrows(axes, run, rank, positions, (size, colours))
+        uses = compute_relative_use(rank.trust) if is_relative else rank.trust
+        _draw_arrows(axes, run, rank, uses, positions, (size, colours))
     for number in range(run.size):
-        _draw_node(axes, run, number, positions[number], size, scale)
+        _draw_node(axes, run, number, positions[number], size)
+    if run.size <= MOST_NAMES:
+        _draw_names(axes, run, positions, size, scale)
     return colours
 
 
@@ -80,14 +99,21 @@ def _layout(run: Run) -> Positions:
     return dict(enumerate(layout(graph, {"name": "ring"} if is_small_random else spec)))
 
 
-def _draw_arrows(axes: Axes, run: Run, rank: RankRun, positions: Positions, look: tuple[float, ScalarMappable]) -> None:
+def _draw_arrows(
+    axes: Axes,
+    run: Run,
+    rank: RankRun,
+    uses: NDArray[np.float64],
+    positions: Positions,
+    look: tuple[float, ScalarMappable],
+) -> None:
     """Draw the in-links of one rank, curved so that the two directions of a link do not overlap."""
     from matplotlib.patches import FancyArrowPatch
 
     size, colours = look
     many = run.size > MOST_NAMES
     byzantine = rank.rank in run.byzantine
-    for source, trust in zip(rank.sources, rank.trust.tolist(), strict=True):
+    for source, trust in zip(rank.sources, np.minimum(uses, 1.0).tolist(), strict=True):
         unjudged = np.isnan(trust)
         is_attack = source in run.byzantine and not byzantine
         width = 2.6 if is_attack else 0.9
@@ -108,7 +134,7 @@ def _draw_arrows(axes: Axes, run: Run, rank: RankRun, positions: Positions, look
         axes.add_patch(arrow)
 
 
-def _draw_node(axes: Axes, run: Run, number: int, at: NDArray[np.float64], size: float, scale: float) -> None:
+def _draw_node(axes: Axes, run: Run, number: int, at: NDArray[np.float64], size: float) -> None:
     known = next((rank for rank in run.ranks if rank.rank == number), None)
     label, marker, colour = ("Byzantine", "s", RED) if number in run.byzantine else ("honest", "o", "#1d3557")
     if not known:
@@ -117,15 +143,35 @@ def _draw_node(axes: Axes, run: Run, number: int, at: NDArray[np.float64], size:
     x = float(at[0])
     y = float(at[1])
     axes.scatter([x], [y], s=size, marker=marker, color=colour, edgecolors="white", zorder=3, label=label)
-    if run.size > MOST_NAMES:
-        return
-    name = literal(known.label.removeprefix("rank "), number) if known else str(number)
+
+
+def _draw_names(axes: Axes, run: Run, positions: Positions, size: float, scale: float) -> None:
+    """Write short names into their nodes, and each long one on the side where it covers least of nodes and names."""
+    labels = {rank.rank: literal(rank.label.removeprefix("rank "), rank.rank) for rank in run.ranks}
     font = 9 * scale
-    if len(name) <= 3 and size > 120 * scale**2:
-        axes.text(x, y, name, color="white", ha="center", va="center_baseline", size=font, weight="bold", zorder=4)
-    else:
-        side = 1 if y > 0 else -1  # Names point away from the middle, where the links are.
-        offset = (2.4 * len(name) * x, side * (size**0.5 / 2 + 6))
+    axes.autoscale_view()
+    axes.apply_aspect()
+    # All lengths are in points. The legend and the colour bar will take a part of the axes' present room.
+    centres = axes.transData.transform([positions[number] for number in range(run.size)]) * 0.9 * 72 / axes.figure.dpi
+    radius = size**0.5 / 2
+    boxes = [(centre, np.full(2, radius)) for centre in centres]
+    angles = np.arange(12) * np.pi / 6
+    directions = np.column_stack([np.cos(angles), np.sin(angles)])
+    for number, centre in enumerate(centres):
+        name = labels.get(number, str(number))
+        x, y = positions[number].tolist()
+        if len(name) <= 3 and size > 120 * scale**2:
+            axes.text(x, y, name, color="white", ha="center", va="center_baseline", size=font, weight="bold", zorder=4)
+            continue
+        half_size = font * np.array([0.32 * len(name), 0.6])
+        offsets = directions / np.abs(directions).max(axis=1, keepdims=True) * (half_size + radius + 1)
+        covered = sum(
+            np.maximum(half_size + extent - np.abs(centre + offsets - middle), 0).prod(axis=1)
+            for middle, extent in boxes
+        )
+        outwards = directions @ (centre - centres.mean(axis=0))  # Most links are in the middle.
+        offset = offsets[np.lexsort((-outwards, covered))[0]]
+        boxes.append((centre + offset, half_size))
         axes.annotate(name, (x, y), offset, textcoords="offset points", ha="center", va="center", size=font, zorder=4)
 
 
@@ -133,6 +179,6 @@ def _add_legend(figure: Figure, axes: Axes, run: Run, colours: ScalarMappable) -
     handles = dict(zip(*reversed(axes.get_legend_handles_labels()), strict=True))
     figure.legend(handles.values(), handles.keys(), loc="outside lower center", ncols=3, frameon=False, markerscale=0.6)
     if any(rank.communicates for rank in run.ranks):
-        figure.colorbar(colours, ax=axes, shrink=0.7, label=TRUST)
+        figure.colorbar(colours, ax=axes, shrink=0.7, label=RELATIVE_USE, extend="max")
     else:
         axes.annotate("no messages", (0, 0), xycoords="axes fraction", color="#555555")
