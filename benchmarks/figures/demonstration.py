@@ -21,21 +21,25 @@ from benchmarks.suites.demonstration import STEPS, compute_errors, name_change, 
 from dmtl.results.report.figures import COLOURS, RED, new_figure, png
 from dmtl.results.report.reader import Run
 from dmtl.results.report.summary import RunReport
-from dmtl.results.report.trust_map import draw_trust
+from dmtl.results.report.trust_map import RELATIVE_USE, draw_trust
 
-ON_GRAPH = ("3-attacked", "4-screened", "5-primal-dual")
-"""The steps whose graph is drawn: they have the same attack, and differ in the defence."""
+ON_GRAPH = {
+    "3-attacked": "no screen",
+    "4-screened": "gossip with a median",
+    "5-primal-dual": "empirical-bayes",
+}
+"""The steps whose graph is drawn, with their defence. They have the same attack."""
 
 
 def draw(runs: Sequence[Run], summaries: Sequence[RunReport]) -> bytes:
-    """Return the trust on the edges in some steps, above the errors of all steps."""
+    """Return the use of each message in some steps, above the errors of all steps."""
     figure = new_figure(10, 5.9)
     above, below = figure.subfigures(2, height_ratios=(3.5, 2.4))
     panels = above.subplots(1, len(ON_GRAPH))
     drawn = [pair for pair in zip(runs, summaries, strict=True) if pair[1].name in ON_GRAPH]
     for axes, (run, summary) in zip(panels, drawn, strict=True):
-        colours = draw_trust(axes, run, summary.name)
-    above.colorbar(colours, ax=panels, shrink=0.7, label="trust of the receiver in the sender")
+        colours = draw_trust(axes, run, f"{summary.name}: {ON_GRAPH[summary.name]}", is_relative=True)
+    above.colorbar(colours, ax=panels, shrink=0.7, label=RELATIVE_USE, extend="max")
     handles = dict(zip(*reversed(panels[0].get_legend_handles_labels()), strict=True))
     above.legend(handles.values(), handles.keys(), loc="outside lower center", ncols=2, frameon=False, markerscale=0.6)
     axes = below.add_subplot()
@@ -43,9 +47,13 @@ def draw(runs: Sequence[Run], summaries: Sequence[RunReport]) -> bytes:
     errors = compute_errors(runs)
     fills = ["0.6", *(COLOURS[0] if error < errors[0] else RED for error in errors[1:])]
     bars = axes.barh(names, errors, color=fills)
-    axes.bar_label(bars, fmt="%.2f", padding=4)
+    labels = [
+        f"{error:.2f}" + (f", from {errors[step.reference - 1]:.2f} in step {step.reference}" if step.reference else "")
+        for step, error in zip(STEPS, errors, strict=True)
+    ]
+    axes.bar_label(bars, labels, padding=4)
     axes.set_xlabel("test error of the honest ranks' own models; lower is better")
-    axes.margins(x=0.1, y=0.02)
+    axes.margins(x=0.33, y=0.02)
     axes.invert_yaxis()
     axes.spines[["top", "right"]].set_visible(False)
     return png(figure)

@@ -41,17 +41,23 @@ class Step(NamedTuple):
     change: Mapping[str, Any]
     opening: str
     """How its sentence begins. The run supplies the rest."""
+    reference: int | None = None
+    """The number of the step with whose error that sentence compares, counted from 1."""
 
 
 STEPS = (
     Step("1-alone", {"algorithm": "local:best=true"}, "Alone"),
-    Step("2-gossip", {"algorithm": "laplacian", "rounds": 100}, "With gossip"),
-    Step("3-attacked", {"byzantine": "2", "attack": "sign-flip:10"}, "With two Byzantine ranks that flip their models"),
-    Step("4-screened", {"screen": "auto", "rounds": 500}, "With screened gossip"),
+    # The strength is stated, because --screen auto would otherwise learn it, and step 4 would change two things.
+    Step("2-gossip", {"algorithm": "laplacian:strength=1", "rounds": 100}, "With gossip", 1),
+    Step(
+        "3-attacked", {"byzantine": "2", "attack": "sign-flip:10"}, "With two Byzantine ranks that flip their models", 2
+    ),
+    Step("4-screened", {"screen": "auto", "rounds": 500}, "Against that attack, with screened gossip", 3),
     Step(
         "5-primal-dual",
         {"algorithm": "empirical-bayes", "task": "softmax", "rounds": 60},  # It learns its own ridge.
-        "With screened primal-dual updates, whose messages hold 36 models",
+        "Against the same attack, with the primal-dual method empirical-bayes and its own screen",
+        3,
     ),
 )
 
@@ -105,9 +111,10 @@ def compute_errors(runs: Sequence[Run], is_personalised: bool = False) -> list[f
 
 
 def describe_steps(errors: Sequence[float]) -> Iterator[str]:
-    """Yield a sentence on each step, which says what has become of the error."""
-    for number, (step, error, before) in enumerate(zip(STEPS, errors, [None, *errors], strict=False), 1):
-        course = "is" if before in (None, error) else "falls to" if error < before else "rises to"
+    """Yield a sentence on each step, which compares its error with that of its reference."""
+    for number, (step, error) in enumerate(zip(STEPS, errors, strict=True), 1):
+        before = errors[step.reference - 1] if step.reference else error
+        course = "is" if before == error else f"{'falls' if error < before else 'rises'} from {before:.2f} to"
         yield f"{number}. {step.opening}, the error {course} {error:.2f}."
 
 
@@ -134,7 +141,7 @@ def print_report(out: Path) -> None:
     for sentence in warnings:
         print(f"demonstration: warning: {sentence}", file=sys.stderr)
     fitted = read_fitted(runs, [summary.name for summary in summaries])
-    print(f"\nThe report, with the trust on each edge: {write_page(runs, summaries, None, warnings, out, fitted)}")
+    print(f"\nThe report, with the use of each message: {write_page(runs, summaries, None, warnings, out, fitted)}")
 
 
 def main() -> None:
