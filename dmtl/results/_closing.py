@@ -12,7 +12,7 @@ from statistics import fmean
 
 from dmtl.results._advice import advise_on_network
 from dmtl.results._defence import find_isolated
-from dmtl.results._defence_table import Defence, name_sites
+from dmtl.results._defence_table import Defence, name_tasks
 from dmtl.results._harm import average_influences
 from dmtl.results.ending import Ending
 from dmtl.results.files import read_settings
@@ -56,10 +56,10 @@ def _describe_defence(defence: Defence) -> Iterator[str]:
         own = f"mean training loss: {number(mean.error)}; " if mean.metric == "loss" else ""
         yield f"{own}with the attackers silent: {number(mean.silent_error)}"
     if attackers := [one.rank for one in defence.ranks if one.byzantine]:
-        yield f"attacked by {name_sites(attackers, labels)}"
+        yield f"attacked by {name_tasks(attackers, labels)}"
     yield defence.outcome
     if defence.worst_rank is not None and worst and worst.rise > 0 and defence.verdict != "stopped":
-        site = name_sites([defence.worst_rank], labels)
+        site = name_tasks([defence.worst_rank], labels)
         yield f"largest rise: {site}, from {number(worst.silent_error)} to {number(worst.error)}"
     if defence.guarantee:
         yield _describe_shares(defence)

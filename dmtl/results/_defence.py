@@ -28,7 +28,7 @@ from dmtl.experiment.families import name_screen
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import read_models
 from dmtl.results._absent_ranks import COPY_ADVICE, describe_absent_ranks, find_absent_ranks
-from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, Defence, Influence, RankWeight, name_sites
+from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, Defence, Influence, RankWeight, name_tasks
 from dmtl.results._model.fit_record import read_fit_record
 from dmtl.results._model.summary import FitSummary
 from dmtl.results._resumed_loops import append_continuations
@@ -286,7 +286,7 @@ def _describe_isolation(logs: _Logs) -> str:
     isolated = sorted(rank for rank, used in logs.used.items() if used <= attackers)
     if not isolated:
         return ""
-    who = name_sites(isolated, {rank: visible(start.label) for rank, start in logs.starts.items()}, 3)
+    who = name_tasks(isolated, {rank: visible(start.label) for rank, start in logs.starts.items()}, 3)
     if not logs.absent and len(isolated) == len(logs.starts) - len(attackers) > 1:
         who = "all honest ranks" if attackers else "all ranks"
     if any(logs.used[rank] for rank in isolated):

@@ -8,7 +8,7 @@ from statistics import fmean
 
 from dmtl._inputs.text import align, list_some
 
-__all__ = ["NEGLIGIBLE_WEIGHT", "UNSCREENED", "Defence", "Influence", "RankWeight", "format_mean", "name_sites"]
+__all__ = ["NEGLIGIBLE_WEIGHT", "UNSCREENED", "Defence", "Influence", "RankWeight", "format_mean", "name_tasks"]
 
 NEGLIGIBLE_WEIGHT = 0.005
 """A weight below this is printed as 0.00."""
@@ -101,8 +101,8 @@ class Defence:
         return "\n".join(f"  {line}".rstrip() for line in align(self.list_rows()) if self.ranks)
 
 
-def name_sites(ranks: Sequence[int], labels: Mapping[int, str], most: int = 6) -> str:
-    """Return some ranks for a sentence, by the names of their tasks if they have any."""
+def name_tasks(ranks: Sequence[int], labels: Mapping[int, str], most: int = 6) -> str:
+    """Return "west, east", "task 7" or, without labels, "ranks 0, 1". At most ``most`` of them are listed."""
     names = [labels.get(rank, "") for rank in ranks]
     plural = "s" * (len(ranks) > 1)
     if all(name in ("", str(rank), f"rank {rank}") for rank, name in zip(ranks, names, strict=True)):

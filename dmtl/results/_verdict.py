@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, UNSCREENED, Defence, Influence, RankWeight, name_sites
+from dmtl.results._defence_table import NEGLIGIBLE_WEIGHT, UNSCREENED, Defence, Influence, RankWeight, name_tasks
 from dmtl.results._harm import Harm, assess_harm, average_influences
 from dmtl.results.report.formatting import name_metric, number
 
@@ -132,13 +132,13 @@ def _list_figures(
     ]
     if worst.rise > 0:
         clauses.append(
-            f"compared with that silent run, worst off is {name_sites([harm.worst_rank], labels)}, "
+            f"compared with that silent run, worst off is {name_tasks([harm.worst_rank], labels)}, "
             f"with {len(attackers.intersection(sources))} of {len(sources)} neighbours Byzantine: {_compare(worst)}"
         )
     if harm.is_hidden:
         rank = max(influences, key=lambda rank: influences[rank].rise)
         clauses.append(f"mean {_compare(average_influences(influences.values()))}")
-        clauses.append(f"{name_sites([rank], labels)} has {_compare(influences[rank])}")
+        clauses.append(f"{name_tasks([rank], labels)} has {_compare(influences[rank])}")
     return "; ".join(clauses)
 
 
