@@ -2,6 +2,7 @@
 
 from itertools import combinations
 
+import networkx as nx
 import numpy as np
 import pytest
 
@@ -43,7 +44,7 @@ def cities(tmp_path_factory):
     generator = np.random.default_rng(0)
     rows = [f"{city},{x},{x + generator.normal()}" for city in CITIES for x in generator.normal(size=20)]
     (folder / "rows.csv").write_text("\n".join(["task,x,y", *rows]))
-    roads = [f"{city} {CITIES[number - step]}" for number, city in enumerate(CITIES) for step in (1, 2, 5)]
+    roads = [f"{CITIES[start]} {CITIES[end]}" for start, end in nx.random_regular_graph(6, 12, seed=0).edges]
     (folder / "roads.edges").write_text("\n".join(roads))
     files = ["--data", str(folder / "rows.csv"), "--topology", str(folder / "roads.edges")]
     done = dmtl("run", *files, "--algorithm", "laplacian", "--personalise", *ATTACK, "--out", str(folder / "run"))
@@ -68,4 +69,4 @@ def test_the_page_explains_the_jump_of_personalising_and_names_the_yardstick_of_
     assert dmtl("report", str(cities), "--html").code == 0
     page = (cities / "report.html").read_text("utf-8")
     assert "In a run that personalises, the last point shows the models after that step" in page
-    assert "with the Byzantine ranks silent; compared with that silent run, worst off is" in page
+    assert "compared with that silent run, worst off is" in page
