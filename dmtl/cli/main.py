@@ -74,8 +74,7 @@ def cli() -> None:
     Start with a table:
       dmtl fit table.csv --target COLUMN --task COLUMN --out model
     Or with an attack and a defence:
-      dmtl run --data exam --tasks 0-9 --topology random-regular:d=6 \\
-          --algorithm laplacian:strength=auto \\
+      dmtl run --data digits --topology complete --rounds 300 \\
           --byzantine 2 --attack sign-flip --screen median
 
     As --algorithm, choose auto for the best models, neural networks included. Choose empirical-bayes for linear models,

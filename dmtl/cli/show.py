@@ -103,7 +103,7 @@ def example(page: Page) -> str:
     has_example = inspect.isclass(page.component) and issubclass(page.component, Component)
     given = dict(page.component.example) if has_example else {}
     missing = {setting.name: setting.name.upper() for setting in page.settings if setting.required}
-    spec = _find_recommendation(page) or spec_text({"name": page.name, **missing, **given})
+    spec = spec_text({"name": page.name, **missing, **given})
     kind = page.kind
     is_also_topology = kind == "time-varying" and page.name in names("topology")
     if is_also_topology and "time_varying" in vars(find("topology", page.name)):
