@@ -1,1 +1,1 @@
-"""The formats of stored files, and all that is needed to read the earlier ones."""
+"""The formats of stored files, with the code that writes the current format and reads the earlier ones."""

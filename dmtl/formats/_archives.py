@@ -1,4 +1,4 @@
-"""Reads the names of the files of hosts, and the members of their archives; ``host_files`` describes the format."""
+"""The readers of the names and the tar archives of each host's files. ``host_files`` describes the format."""
 
 from __future__ import annotations
 
@@ -16,28 +16,32 @@ from dmtl.core.errors import ResultsError
 __all__ = ["BLOCK", "LARGEST", "Place", "Stamp", "list_folder", "list_members", "parse_name"]
 
 BLOCK = 512
-"""bytes to which a member of a tar archive is filled up"""
+"""The block size of a tar archive in bytes. Each member is padded to a multiple of it."""
 LARGEST = 2**40
-"""bytes of an archive"""
+"""The maximum size of an archive in bytes."""
 _MAGIC, _MAGIC_AT = b"ustar", 257
 _NAME = re.compile(r"(?P<host>[^.]+)\.(?P<run>\d{1,9})(?P<round>\.\d{6,12})?\.(?P<kind>jsonl|tar)")
 _STAMP = re.compile(r"([0-9a-f]{10}|)\.([0-9]{1,9})\.([0-9a-f]{10})")
 
 
 class Stamp(NamedTuple):
-    """The run and the start that have written something. An archive has it as the name of a member's owner."""
+    """The identity of the run, and of its start, that wrote an event or a member of an archive.
+
+    A run starts once at first, and again whenever it resumes. An archive stores the stamp as the name of a member's
+    owner.
+    """
 
     run: str = ""
-    """The random name of the run's first start; empty if the run began in a format before 11."""
+    """The random name of the run's first start, or an empty string if the run began in a format before 11."""
     number: int = 0
     """The number of the start."""
     start: str = ""
-    """Its random name; empty if there is no stamp."""
+    """The random name of the start, or an empty string if there is no stamp."""
 
     @staticmethod
     @lru_cache(maxsize=64)
     def parse(text: str) -> Stamp:
-        """Return the stamp in a text, or an empty one."""
+        """Return the stamp in a text, or an empty stamp if the text is not one."""
         match = _STAMP.fullmatch(text)
         return Stamp(match[1], int(match[2]), match[3]) if match else Stamp()
 
@@ -51,24 +55,24 @@ class FileName(NamedTuple):
     host: str
     run: int
     kind: str
-    """jsonl or tar"""
+    """The suffix, which is 'jsonl' or 'tar'."""
     round: int | None
-    """The round of an archive of checkpoints."""
+    """The round of an archive of checkpoints, or None for any other file."""
 
 
 class Place(NamedTuple):
-    """Where a member is."""
+    """The location of a stored state or model, which is a member of an archive or a whole file."""
 
     path: Path
     start: int = -1
-    """place of its first byte; -1: it is the whole file"""
+    """The offset of the first byte in the archive, or -1 for a whole file."""
     size: int = 0
     written: int = 0
-    """when, in seconds since 1970; 0: unknown"""
+    """The time of writing in seconds since 1970, or 0 if it is unknown."""
     stamp: Stamp = Stamp()
 
     def read(self, most: int = LARGEST) -> bytes:
-        """Return its content; raise OSError if it cannot be read, or has more than ``most`` bytes."""
+        """Return the content. Raise OSError if it cannot be read, or is larger than ``most`` bytes."""
         with open_regular(self.path, most if self.start < 0 else LARGEST) as file:
             if self.start < 0:
                 return file.read()
@@ -82,7 +86,7 @@ class Place(NamedTuple):
 
 
 def list_folder(folder: Path) -> list[Path]:
-    """Return the sorted paths in a run folder; raise ResultsError if it cannot be listed."""
+    """Return the sorted paths in a run folder. Raise ResultsError if the folder cannot be listed."""
     try:
         return sorted(folder.iterdir())
     except OSError as error:
@@ -90,7 +94,7 @@ def list_folder(folder: Path) -> list[Path]:
 
 
 def parse_name(name: str) -> FileName | None:
-    """Return the parts of a name, or None if it is not that of a host's file."""
+    """Return the parts of a file name, or None if it is not the name of a host's file."""
     match = _NAME.fullmatch(name)
     if not match:
         return None
@@ -100,7 +104,7 @@ def parse_name(name: str) -> FileName | None:
 
 
 def list_members(path: Path) -> Mapping[str, Place]:
-    """Return the complete members of an archive."""
+    """Return the location of each complete member of an archive, by name."""
     try:
         status = path.stat()
     except OSError:
@@ -109,45 +113,48 @@ def list_members(path: Path) -> Mapping[str, Place]:
 
 
 @lru_cache(maxsize=16)
-def _archive(path: Path, size: int, changed: int) -> Mapping[str, Place]:
-    """Return the complete members of an archive, which may hold anything; ``size`` and ``changed`` are its state."""
-    by_name: dict[str, Place] = {}
+def _archive(path: Path, size: int, mtime_ns: int) -> Mapping[str, Place]:
+    """Return the location of each complete member of an archive, which may be damaged in any way.
+
+    ``size`` and ``mtime_ns`` are part of the cache key, so that a changed file is scanned again.
+    """
+    members: dict[str, Place] = {}
     if size < BLOCK:
-        return by_name
+        return members
     try:
         with open_regular(path, LARGEST) as file, mmap(file.fileno(), 0, access=ACCESS_READ) as content:
-            at = 0 if _header(content, 0) else _next_header(content, 0)
-            while at >= 0:
-                header = _header(content, at)
+            offset = 0 if _header(content, 0) else _next_header(content, 0)
+            while offset >= 0:
+                header = _header(content, offset)
                 assert header is not None
-                start = at + BLOCK
+                start = offset + BLOCK
                 end = start + header.size + -header.size % BLOCK
-                at = end if _header(content, end) else _next_header(content, start)
+                offset = end if _header(content, end) else _next_header(content, start)
                 # A member that was cut off reaches into the next one, or beyond the end.
-                if header.isreg() and end <= (at if at >= 0 else len(content)):
+                if header.isreg() and end <= (offset if offset >= 0 else len(content)):
                     stamp = Stamp.parse(header.uname)
-                    by_name[header.name] = Place(path, start, header.size, int(header.mtime), stamp)
+                    members[header.name] = Place(path, start, header.size, int(header.mtime), stamp)
     except (OSError, ValueError):
         pass
-    return by_name
+    return members
 
 
 def _next_header(content: mmap, start: int) -> int:
-    """Return the place of the first header from ``start`` on; -1 if there is none."""
-    at = start
-    while (at := content.find(_MAGIC, at + _MAGIC_AT) - _MAGIC_AT) >= start:
-        if _header(content, at):
-            return at
-        at += 1
+    """Return the offset of the first valid header at or after ``start``, or -1 if there is none."""
+    offset = start
+    while (offset := content.find(_MAGIC, offset + _MAGIC_AT) - _MAGIC_AT) >= start:
+        if _header(content, offset):
+            return offset
+        offset += 1
     return -1
 
 
-def _header(content: mmap, at: int) -> tarfile.TarInfo | None:
-    """Return the header at a place; None if there is none."""
-    if not 0 <= at <= len(content) - BLOCK or content[at + _MAGIC_AT : at + _MAGIC_AT + 5] != _MAGIC:
+def _header(content: mmap, offset: int) -> tarfile.TarInfo | None:
+    """Return the tar header at an offset, or None if there is no valid one."""
+    if not 0 <= offset <= len(content) - BLOCK or content[offset + _MAGIC_AT : offset + _MAGIC_AT + 5] != _MAGIC:
         return None
     try:
-        header = tarfile.TarInfo.frombuf(content[at : at + BLOCK], "utf-8", "replace")
+        header = tarfile.TarInfo.frombuf(content[offset : offset + BLOCK], "utf-8", "replace")
     except tarfile.HeaderError:
         return None
     return header if header.size >= 0 else None

@@ -1,4 +1,4 @@
-"""Which files of a folder are those of its run: ``choose_files``, through which every reader goes.
+"""The selection of the files in a folder that belong to its run. Every reader goes through ``choose_files``.
 
 Theory of operation
 -------------------
@@ -7,8 +7,8 @@ and the *starts* of one run: its first, and one for each time that it has resume
 
 From format 11 on, each first event of a rank and each member of an archive has a ``Stamp`` that names its run and its
 start. For earlier formats both are inferred. Files of events are of one run if they have the same number in their names
-and the same hashes, and if no rank has begun anew in two of them. An archive belongs with the events of its host,
-unless it is older than these.
+and the same hashes, and if no rank has started from scratch in two of them. An archive belongs with the events of its
+host, unless it is older than these.
 
 Of several runs, the one whose hash fits ``config.toml`` is chosen, and among equals the one that began last. Its
 results are those of its latest start. Only a job that resumes needs the states of earlier starts.
@@ -36,18 +36,21 @@ __all__ = ["COPY_ADVICE", "LARGEST_EVENTS", "LONGEST_LINE", "ChosenFiles", "choo
 
 COPY_ADVICE = "copy the files of all hosts into one folder"
 LONGEST_LINE = 2**24
-"""The most bytes of one event."""
+"""The maximum size of one event in bytes."""
 LARGEST_EVENTS = 2**33
-"""The most bytes of the events of a host."""
+"""The maximum size of a host's file of events in bytes."""
 _HASH_STORED_RUN = "dmtl.experiment._hashes:hash_stored_run"
-"""It needs the planner's reader of settings, so it is found by its name, and only for a folder with several runs."""
+"""The import path of the function that hashes stored settings.
+
+It needs the planner's reader of settings, so it is imported only for a folder with several runs.
+"""
 _BEGINNING = re.compile(rb'"event": "(?:start|joined)"')
 _RANK_FILE = re.compile(r"rank-(\d{4,9})(\..+)")
 _Count = Annotated[int, msgspec.Meta(ge=0, lt=10**12)]
 
 
 class _Start(msgspec.Struct):
-    """The fields of a rank's first event that tell to which run and start it belongs."""
+    """The fields of a rank's first event that identify its run and its start."""
 
     event: str
     rank: _Count = 0
@@ -59,13 +62,13 @@ class _Start(msgspec.Struct):
     time: float = 0.0
     resumed: _Count | None = None
     start_number: _Count = 0
-    """Runs of format 10 record it when they resume."""
+    """The number of the start, which runs of format 10 record when they resume."""
     has_joined: bool = False
-    """Whether the rank has entered a running job, which the next event says."""
+    """Whether the rank joined a running job, as shown by a later event 'joined'."""
 
     @property
     def order(self) -> tuple[int, bool, float, int]:
-        """A key by which later starts sort behind earlier ones, whatever the clocks of the hosts if it has a number."""
+        """A key that sorts later starts last. For numbered starts, the order does not depend on the hosts' clocks."""
         number = Stamp.parse(self.stamp).number or self.start_number
         return number, self.resumed is not None, self.time, self.resumed or 0
 
@@ -76,9 +79,9 @@ _DECODER = msgspec.json.Decoder(_Start)
 class _EventFile(NamedTuple):
     path: Path
     rank: int
-    """-1 if it has all ranks of a host."""
+    """The rank whose events the file holds, or -1 if it holds all ranks of a host."""
     number: int
-    """The number of the run in its name; 0 for the file of one rank."""
+    """The number of the run in the file's name, or 0 for the file of a single rank."""
     first: _Start | None
 
 
@@ -89,62 +92,63 @@ class _Run:
     first: _Start
     files: list[_EventFile] = field(default_factory=list)
     began: dict[int, float] = field(default_factory=dict)
-    """When each rank has begun anew, in a run without stamps."""
+    """The time at which each rank started from scratch, in a run without stamps."""
 
     @property
     def number(self) -> int:
         return max((file.number for file in self.files), default=0)
 
     def may_have(self, file: _EventFile) -> bool:
+        """Return whether the run number in a file's name is compatible with this run's number."""
         return not (file.number and self.number) or file.number == self.number
 
 
 def loss_marker(run: int) -> str:
-    """Return the name of the empty file by which a folder says that this run has lost a rank."""
+    """Return the name of the empty file which marks that the run with this number has lost a rank."""
     return f".lost.{run}"
 
 
 def choose_files(folder: Path) -> ChosenFiles:
-    """Return the files of the run in a folder; raise ResultsError if there is no such folder.
+    """Return the files of the run in a folder. Raise ResultsError if there is no such folder.
 
-    It reads the first event of each file. All else is read when it is asked for.
+    Only the first event of each file is read here. Everything else is read on demand.
     """
     paths = list_folder(folder)
     runs = _group_by_run(folder, [*_find_event_files(paths)])
     if len(runs) > 1:
         runs.sort(key=lambda run: (_fits_settings(folder, run.first), run.first.time, run.number))
-    chosen = runs.pop() if runs else _Run(_Start("start"))
-    return ChosenFiles(folder, paths, chosen, [file.path for run in runs for file in run.files])
+    current_run = runs.pop() if runs else _Run(_Start("start"))
+    return ChosenFiles(folder, paths, current_run, [file.path for run in runs for file in run.files])
 
 
 class ChosenFiles:
-    """The result of ``choose_files``."""
+    """The files in a folder that belong to one run, as ``choose_files`` selects them."""
 
     def __init__(self, folder: Path, paths: list[Path], run: _Run, other_events: list[Path]) -> None:
         self.folder = folder
         self.events = {file.path: file.rank for file in sorted(run.files, key=lambda file: (file.rank < 0, file.path))}
-        """The files of events, each with its rank: -1 for one of all ranks of a host."""
+        """The rank of each file of events, which is -1 for a file with all ranks of a host."""
         self.other_events = other_events
-        """Those of other runs."""
+        """The files of events that belong to other runs."""
         self.fit_records = [path for path in paths if path.match("fit-*.json")]
         """The records of fits. Each entry in them names its model by a hash."""
         self._paths = paths
         self._run = run
         self._archives = {path: name for path in paths if (name := parse_name(path.name)) and name.kind == "tar"}
         self.number = run.number or max((name.run for name in self._archives.values()), default=0)
-        """The number of the run's first start, which its files have in their names; 0 if there are none."""
+        """The number of the run's first start, which its files have in their names, or 0 if there are no files."""
 
     @cached_property
     def run_id(self) -> str:
-        """The name of the run in its stamps; empty if it began in an earlier format, or has no files."""
+        """The run's name in its stamps, or an empty string if it began in an earlier format or has no files."""
         if any(file.first for file in self._run.files):
             return Stamp.parse(self._run.first.stamp).run
-        places = (place for path in self._archives for place in list_members(path).values())
-        return max(((place.written, place.stamp.run) for place in places), default=(0, ""))[1]
+        locations = (location for path in self._archives for location in list_members(path).values())
+        return max(((location.written, location.stamp.run) for location in locations), default=(0, ""))[1]
 
     @property
     def has_lost_rank(self) -> bool:
-        """Whether ranks may have gone on without another one."""
+        """Whether the run has lost a rank, so that the remaining ranks may have continued without it."""
         return (self.folder / loss_marker(self.number)).exists()
 
     @property
@@ -154,46 +158,52 @@ class ChosenFiles:
 
     @cached_property
     def outdated_ranks(self) -> list[int]:
-        """The ranks whose events here are all from before the latest start."""
+        """The ranks whose events in this folder all precede the latest start."""
         return [rank for rank, starts in sorted(self._starts.items()) if not self._is_of_latest(starts[-1])]
 
     @property
     def members(self) -> Mapping[str, Place]:
-        """The states and models of all starts, by name. Of equal names the newest counts."""
+        """The locations of the states and models of all starts, by name. The newest of equal names is taken."""
         return self._sorted_members[0]
 
     @cached_property
     def results(self) -> Mapping[str, Place]:
-        """Those of the ``members`` that the latest start has written."""
-        stamps = [place.stamp for place in self.members.values()]
-        latest = max([Stamp.parse(self._latest.stamp), *stamps], key=lambda stamp: stamp.number)
-        outdated = set(self.outdated_ranks)
+        """The locations of the states and models that the latest start has written, by name."""
+        stamps = [location.stamp for location in self.members.values()]
+        latest_stamp = max([Stamp.parse(self._latest.stamp), *stamps], key=lambda stamp: stamp.number)
+        outdated_ranks = set(self.outdated_ranks)
 
-        def is_current(name: str, place: Place) -> bool:
-            if place.stamp.start:
-                return place.stamp == latest
+        def is_current(name: str, location: Place) -> bool:
+            if location.stamp.start:
+                return location.stamp == latest_stamp
             rank = _parse_rank(name)
-            if rank in outdated or rank not in self._starts:
-                return rank not in outdated
+            if rank in outdated_ranks or rank not in self._starts:
+                return rank not in outdated_ranks
             start = self._starts[rank][-1]
-            if place.start < 0:  # The file of one rank is from format 1, or was unpacked together with its events.
+            if location.start < 0:  # The file of one rank is from format 1, or was unpacked together with its events.
                 return start.resumed is None or (rank in self.events.values() and not self._run.number)
-            return start.resumed is None or (not start.stamp and place.written >= int(start.time))
+            return start.resumed is None or (not start.stamp and location.written >= int(start.time))
 
-        return {name: place for name, place in self.members.items() if is_current(name, place)}
+        return {name: location for name, location in self.members.items() if is_current(name, location)}
 
     @cached_property
     def models(self) -> dict[int, Place]:
-        """The models of the latest start by rank, or if it has written none, those of the last start that has."""
-        if current := _select_models(self.results):
-            return current
-        earlier = _select_models(self.members)
-        stamp = max((place.stamp for place in earlier.values()), key=lambda stamp: stamp.number, default=Stamp())
-        outdated = () if stamp.start else set(self.outdated_ranks)
-        return {rank: place for rank, place in earlier.items() if place.stamp == stamp and rank not in outdated}
+        """The location of each rank's model, from the latest start that has written any models."""
+        if current_models := _select_models(self.results):
+            return current_models
+        earlier_models = _select_models(self.members)
+        stamp = max(
+            (location.stamp for location in earlier_models.values()), key=lambda stamp: stamp.number, default=Stamp()
+        )
+        outdated_ranks = () if stamp.start else set(self.outdated_ranks)
+        return {
+            rank: location
+            for rank, location in earlier_models.items()
+            if location.stamp == stamp and rank not in outdated_ranks
+        }
 
     def describe_other_runs(self) -> list[str]:
-        """Return a warning if the folder has files of another run."""
+        """Return a list with one warning if the folder has files of another run, and otherwise an empty list."""
         names = sorted(visible(path.name) for path in (*self.other_events, *self._sorted_members[1]))
         if not names:
             return []
@@ -203,7 +213,7 @@ class ChosenFiles:
         ]
 
     def describe_outdated_models(self) -> list[str]:
-        """Return a warning if models are from before the latest start."""
+        """Return a list with one warning if some models precede the latest start, and otherwise an empty list."""
         if self.models and not _select_models(self.results):
             return [
                 f"the models in {self.folder} are from before the run last resumed, because no rank has finished here "
@@ -219,70 +229,83 @@ class ChosenFiles:
 
     @cached_property
     def _starts(self) -> dict[int, list[_Start]]:
-        """The first events of each rank, the latest last."""
+        """The start events of each rank, from the earliest to the latest."""
         starts = dict[int, list[_Start]]()
         for path, rank in self.events.items():
             for start in _read_starts(path, rank):
                 starts.setdefault(start.rank, []).append(start)
-        return {rank: sorted(own, key=lambda start: start.order) for rank, own in starts.items()}
+        return {rank: sorted(rank_starts, key=lambda start: start.order) for rank, rank_starts in starts.items()}
 
     @cached_property
     def _latest(self) -> _Start:
-        starts = (start for own in self._starts.values() for start in own if not start.has_joined)
+        starts = (start for rank_starts in self._starts.values() for start in rank_starts if not start.has_joined)
         return max(starts, key=lambda start: start.order, default=self._run.first)
 
     def _is_of_latest(self, start: _Start) -> bool:
-        latest = self._latest
+        """Return whether a rank's start event belongs to the latest start of the run."""
+        latest_start = self._latest
         if start.has_joined and not start.stamp:
-            return latest.resumed is None or start.time >= latest.time
-        if start.stamp or latest.stamp:
-            return start.stamp == latest.stamp
-        if start.order[:2] != latest.order[:2]:
+            return latest_start.resumed is None or start.time >= latest_start.time
+        if start.stamp or latest_start.stamp:
+            return start.stamp == latest_start.stamp
+        if start.order[:2] != latest_start.order[:2]:
             return False
-        if start.start_number or start.resumed == latest.resumed:
+        if start.start_number or start.resumed == latest_start.resumed:
             return True
-        # Ranks may resume from rounds of their own. Then the start counts as the one to which it is nearer in time.
-        before = max((own.time for own in self._starts.get(latest.rank, ()) if own.time < latest.time), default=0.0)
-        return start.time >= (before + latest.time) / 2
+        # Ranks may resume from different rounds. The event then belongs to the start that is nearer in time.
+        previous_time = max(
+            (
+                rank_start.time
+                for rank_start in self._starts.get(latest_start.rank, ())
+                if rank_start.time < latest_start.time
+            ),
+            default=0.0,
+        )
+        return start.time >= (previous_time + latest_start.time) / 2
 
     @cached_property
     def _sorted_members(self) -> tuple[dict[str, Place], set[Path]]:
-        """The ``members``, and the files that have members of other runs."""
-        began = {file.path.name: file.first.time if file.first else 0.0 for file in self._run.files}
-        other_names = {path.name for path in self.other_events}
+        """The ``members`` of this run, and the files that have members of other runs."""
+        start_times = {file.path.name: file.first.time if file.first else 0.0 for file in self._run.files}
+        foreign_names = {path.name for path in self.other_events}
         members = dict[str, Place]()
-        others = set[Path]()
+        foreign_files = set[Path]()
         for path in self._paths:
             if path.name.startswith("rank-") and path.suffix in (".npz", ".safetensors"):
-                if f"{path.name.partition('.')[0]}.jsonl" in other_names:
-                    others.add(path)
+                if f"{path.name.partition('.')[0]}.jsonl" in foreign_names:
+                    foreign_files.add(path)
                 else:
                     members[path.name] = Place(path)
-        for path, parts in self._archives.items():
-            events = f"{re.sub(r'-rank-[0-9]+$', '', parts.host)}.{parts.run}.jsonl"
-            may_belong = parts.run == self.number and (events in began or not (self.run_id or events in other_names))
-            for name, place in list_members(path).items():
+        for path, name_parts in self._archives.items():
+            events_name = f"{re.sub(r'-rank-[0-9]+$', '', name_parts.host)}.{name_parts.run}.jsonl"
+            may_belong = name_parts.run == self.number and (
+                events_name in start_times or not (self.run_id or events_name in foreign_names)
+            )
+            for name, location in list_members(path).items():
                 # A copy replaces the events of a host, and leaves the archives that the later run lacks.
-                is_older = 0 < place.written < began.get(events, 0.0) - 2
-                if place.stamp.run != self.run_id if place.stamp.run else is_older or not may_belong:
-                    others.add(path)
-                elif name not in members or _order_member(place) >= _order_member(members[name]):
-                    members[name] = place
-        return members, others
+                is_older = 0 < location.written < start_times.get(events_name, 0.0) - 2
+                if location.stamp.run != self.run_id if location.stamp.run else is_older or not may_belong:
+                    foreign_files.add(path)
+                elif name not in members or _order_member(location) >= _order_member(members[name]):
+                    members[name] = location
+        return members, foreign_files
 
 
-def _order_member(place: Place) -> tuple[int, int]:
-    return place.stamp.number, place.written
+def _order_member(location: Place) -> tuple[int, int]:
+    return location.stamp.number, location.written
 
 
 def _parse_rank(name: str) -> int:
+    """Return the rank in the name of a rank's file or member, or -1 for any other name."""
     match = _RANK_FILE.fullmatch(name)
     return int(match[1]) if match else -1
 
 
 def _select_models(members: Mapping[str, Place]) -> dict[int, Place]:
-    matches = ((_RANK_FILE.fullmatch(name), place) for name, place in members.items())
-    return dict(sorted((int(match[1]), place) for match, place in matches if match and match[2] == ".safetensors"))
+    matches = ((_RANK_FILE.fullmatch(name), location) for name, location in members.items())
+    return dict(
+        sorted((int(match[1]), location) for match, location in matches if match and match[2] == ".safetensors")
+    )
 
 
 def _find_event_files(paths: Iterable[Path]) -> Iterator[_EventFile]:
@@ -297,7 +320,7 @@ def _find_event_files(paths: Iterable[Path]) -> Iterator[_EventFile]:
 
 
 def _read_starts(path: Path, rank: int) -> Iterator[_Start]:
-    """Yield the first events in the file of a ``rank``, or of a host: -1. Damaged ones are left out."""
+    """Yield the start events in a file, skipping damaged ones. ``rank`` is -1 for the file of a whole host."""
     last_starts = dict[int, _Start]()
     with (
         suppress(OSError, ValueError),
@@ -306,10 +329,10 @@ def _read_starts(path: Path, rank: int) -> Iterator[_Start]:
     ):
         end = 0
         while match := _BEGINNING.search(content, end):
-            first = content.rfind(b"\n", 0, match.start()) + 1
+            line_start = content.rfind(b"\n", 0, match.start()) + 1
             end = content.find(b"\n", match.end()) % (len(content) + 1)
             try:
-                event = _DECODER.decode(content[first : min(end, first + LONGEST_LINE)])
+                event = _DECODER.decode(content[line_start : min(end, line_start + LONGEST_LINE)])
             except (ValueError, RecursionError, msgspec.DecodeError):
                 continue
             event.rank = event.rank if rank < 0 else rank
@@ -321,45 +344,51 @@ def _read_starts(path: Path, rank: int) -> Iterator[_Start]:
 
 
 def _group_by_run(folder: Path, files: list[_EventFile]) -> list[_Run]:
-    """Return the runs that have these files. Those with stamps come first, and then the others from the newest on."""
-    stamped = dict[str, _Run]()
-    fresh = []
-    continued = []
+    """Group files of events by run. Runs with stamps come first, followed by the others from the newest on."""
+    stamped_runs = dict[str, _Run]()
+    fresh_files = []
+    resumed_files = []
     for file in files:
         if file.first and (run_id := Stamp.parse(file.first.stamp).run):
-            stamped.setdefault(run_id, _Run(file.first)).files.append(file)
+            stamped_runs.setdefault(run_id, _Run(file.first)).files.append(file)
         elif file.first and file.first.resumed is None:
-            fresh.append((file, file.first))
+            fresh_files.append((file, file.first))
         else:
-            continued.append((file, file.first or _Start("start")))
-    inferred = list[_Run]()
-    for file, first in sorted(fresh, key=lambda pair: -pair[1].time):
-        starts = _read_starts(file.path, file.rank) if len(fresh) > 1 else ()
-        began = {start.rank: start.time for start in starts if start.resumed is None}
-        run = next((run for run in inferred if run.may_have(file) and _is_one_job(folder, run, first, began)), None)
+            resumed_files.append((file, file.first or _Start("start")))
+    inferred_runs = list[_Run]()
+    for file, first_event in sorted(fresh_files, key=lambda pair: -pair[1].time):
+        starts = _read_starts(file.path, file.rank) if len(fresh_files) > 1 else ()
+        start_times = {start.rank: start.time for start in starts if start.resumed is None}
+        run = next(
+            (run for run in inferred_runs if run.may_have(file) and _is_one_job(folder, run, first_event, start_times)),
+            None,
+        )
         if run is None:
-            inferred.append(run := _Run(first))
+            inferred_runs.append(run := _Run(first_event))
         run.files.append(file)
-        run.began |= began
-    for file, first in continued:  # A later release may have other hashes for the same run.
-        alike = [run for run in stamped.values() if first.run in ("", run.first.run)]
-        candidates = [run for run in (*alike, *inferred) if run.may_have(file)]
-        run = max(candidates, key=lambda run: (run.first.run == first.run, run.first.time), default=None)
+        run.began |= start_times
+    for file, first_event in resumed_files:  # A later release may have other hashes for the same run.
+        matching_runs = [run for run in stamped_runs.values() if first_event.run in ("", run.first.run)]
+        candidates = [run for run in (*matching_runs, *inferred_runs) if run.may_have(file)]
+        run = max(candidates, key=lambda run: (run.first.run == first_event.run, run.first.time), default=None)
         if run is None:
-            inferred.append(run := _Run(first))
+            inferred_runs.append(run := _Run(first_event))
         run.files.append(file)
-    return [*stamped.values(), *inferred]
+    return [*stamped_runs.values(), *inferred_runs]
 
 
-def _is_one_job(folder: Path, run: _Run, first: _Start, began: Mapping[int, float]) -> bool:
+def _is_one_job(folder: Path, run: _Run, first_event: _Start, start_times: Mapping[int, float]) -> bool:
     """Return whether the ranks of a file without stamps may have begun together with those of a run."""
-    if first.identity != run.first.identity or any(run.began.get(rank, time) != time for rank, time in began.items()):
+    if first_event.identity != run.first.identity or any(
+        run.began.get(rank, time) != time for rank, time in start_times.items()
+    ):
         return False
     # Each host may read the same data from another path, which is part of its hash.
-    return first.run == run.first.run or "\npath = " in _read_settings(folder)
+    return first_event.run == run.first.run or "\npath = " in _read_settings(folder)
 
 
 def _fits_settings(folder: Path, start: _Start) -> bool:
+    """Return whether the hash in a start event matches the folder's ``config.toml``."""
     import tomllib
     from pkgutil import resolve_name
 
@@ -369,6 +398,7 @@ def _fits_settings(folder: Path, start: _Start) -> bool:
 
 
 def _read_settings(folder: Path) -> str:
+    """Return the text of the folder's ``config.toml``, or an empty string if it cannot be read."""
     try:
         return read_text(folder / "config.toml", 2**20)
     except (OSError, ValueError):

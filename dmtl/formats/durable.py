@@ -1,4 +1,4 @@
-"""Names on the disk: after a power cut a file is there only if its folder was written too, whatever the file holds."""
+"""Durable writes. A file survives a power cut only if its folder has been flushed to the disk as well."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from pathlib import Path
 __all__ = ["make_folder", "sync", "sync_path"]
 
 _UNSUPPORTED = (errno.EINVAL, errno.ENOTSUP, errno.ENOSYS)
-"""what file systems answer that cannot be made to write, as some of FUSE"""
+"""The error numbers of file systems that do not support ``fsync``, such as some that use FUSE."""
 
 
 def sync(handle: int) -> None:
-    """Wait until an open file is on the disk; raise OSError if it cannot be written."""
+    """Wait until an open file is on the disk. Raise OSError if it cannot be written."""
     try:
         os.fsync(handle)
     except OSError as error:
@@ -22,10 +22,10 @@ def sync(handle: int) -> None:
 
 
 def sync_path(path: Path) -> None:
-    """Wait until a file is on the disk, whoever has written it; of a folder, the names in it."""
+    """Wait until a file is on the disk, whichever process wrote it. For a folder, wait for the names in it."""
     try:
         handle = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-    except PermissionError:  # a folder that may be written and not listed
+    except PermissionError:  # A folder may be writable but not readable.
         return
     try:
         sync(handle)
@@ -34,9 +34,9 @@ def sync_path(path: Path) -> None:
 
 
 def make_folder(folder: Path) -> None:
-    """Make a folder and its parents, and wait until their names are on the disk; many processes may do so at once."""
-    # The folder itself always: the process that has made it may not have got so far.
-    new = [folder, *(parent for parent in folder.parents if not parent.exists())]
+    """Make a folder and its parents, and wait until their names are on the disk. Processes may do so concurrently."""
+    # The folder itself is always flushed, because another process may have made it and not flushed it yet.
+    new_folders = [folder, *(parent for parent in folder.parents if not parent.exists())]
     folder.mkdir(parents=True, exist_ok=True)
-    for made in new:
-        sync_path(made.parent)
+    for new_folder in new_folders:
+        sync_path(new_folder.parent)

@@ -1,4 +1,4 @@
-"""The files of a run: all ranks of a host append to the same ones, so their number does not grow with the ranks.
+"""The files of a run. All ranks of a host append to the same files, so their number does not grow with the ranks.
 
 node07-3f2a.1.jsonl          events of all ranks of that host, one per line, the rank first
 node07-3f2a.1.tar            final states and trained models, as rank-0003.npz and rank-0003.safetensors
@@ -51,11 +51,11 @@ __all__ = ["LARGEST", "HostFiles", "Place", "Stamp", "host", "last_run", "member
 
 _NAME_BYTES, _CHECKSUM = 100, slice(148, 154)
 _BATCH, _PARTS = 2**18, 512
-"""bytes and parts from which records are written; one call takes up to 1,024 parts"""
+"""The numbers of bytes and of parts at which buffered records are written. One ``writev`` takes up to 1,024 parts."""
 _LINES = 128
-"""events that are formatted by one call"""
+"""The number of events that are formatted together."""
 SHARED = 2**30
-"""bytes of a member in an archive of several ranks"""
+"""The maximum size in bytes of a member in an archive that several ranks share."""
 _ENCODER = msgspec.json.Encoder(enc_hook=lambda array: array.tolist())
 
 
@@ -71,10 +71,10 @@ def host() -> str:
 
 
 class HostFiles:
-    """The files of this host for one run, as one process writes them."""
+    """One process's writer of this host's files for one run."""
 
     def __init__(self, folder: Path, run: int, mode: int = 0o666, stamp: Stamp | None = None) -> None:
-        """``run`` is the number of the run's first start; new files have the permissions of ``mode`` at most."""
+        """``run`` is the number of the run's first start. New files get at most the permissions in ``mode``."""
         self._mode = mode
         self._stamp = str(stamp or "")
         self.folder, self.run = folder, run
@@ -82,65 +82,68 @@ class HostFiles:
         self._unsynced: set[str] = set()
 
     def log(self, rank: int, event: Mapping[str, Any]) -> None:
-        """Append an event of a rank; arrays become lists, NaN and infinity null."""
+        """Append an event of a rank. Arrays become lists, and NaN and infinity become null."""
         self.log_all([(rank, event)])
 
     def log_all(self, events: Iterable[tuple[int, Mapping[str, Any]]]) -> None:
         """Append events, each with its rank."""
         now, name = round(time(), 3), f"{host()}.{self.run}.jsonl"
-        plain = {"time": now}
-        stamped = {"stamp": self._stamp, **plain} if self._stamp else plain
-        whole = (
-            {"rank": rank, **event, **(stamped if event.get("event") == "start" else plain)} for rank, event in events
+        time_fields = {"time": now}
+        start_fields = {"stamp": self._stamp, **time_fields} if self._stamp else time_fields
+        records = (
+            {"rank": rank, **event, **(start_fields if event.get("event") == "start" else time_fields)}
+            for rank, event in events
         )
-        self._append_all((name, (_lines(batch),)) for batch in iter(lambda: list(islice(whole, _LINES)), []))
+        self._append_all((name, (_lines(batch),)) for batch in iter(lambda: list(islice(records, _LINES)), []))
 
     def add(self, name: str, content: bytes, round: int | None = None) -> None:
         """Append a member to the archive of final states, or to that of the checkpoints of a ``round``."""
         self.add_all([(name, content)], round)
 
     def add_all(self, members: Iterable[tuple[str, bytes]], round: int | None = None) -> None:
-        """Append members, each a name and its content."""
-        end, now = f".{self.run}.tar" if round is None else f".{self.run}.{round:06d}.tar", int(time())
-        shared = host() + end
+        """Append members, given as pairs of name and content, to the same archive as ``add`` does."""
+        name_suffix, now = f".{self.run}.tar" if round is None else f".{self.run}.{round:06d}.tar", int(time())
+        shared_name = host() + name_suffix
         self._append_all(
             (
-                shared if len(content) <= SHARED else f"{host()}-{_owner(name)}{end}",
+                shared_name if len(content) <= SHARED else f"{host()}-{_owner(name)}{name_suffix}",
                 (_head(name, len(content), now, self._stamp), content, bytes(-len(content) % BLOCK)),
             )
             for name, content in members
         )
 
     def sync(self) -> None:
-        """Wait until all that was added is on the disk."""
+        """Wait until all members that were added are on the disk."""
         for name in self._unsynced:
             if name in self._open:
                 sync(self._open[name])
             else:
-                with suppress(FileNotFoundError):  # a checkpoint that has been deleted since
+                with suppress(FileNotFoundError):  # The checkpoint may have been deleted since.
                     sync_path(self.folder / name)
         self._unsynced.clear()
         sync_path(self.folder)
 
-    def drop(self, wanted: Callable[[list[int]], list[int]]) -> None:
-        """Delete those of this host's checkpoints that ``wanted`` returns, given the rounds of all, ascending.
+    def drop(self, select_rounds: Callable[[list[int]], list[int]]) -> None:
+        """Delete this host's checkpoints of the rounds that ``select_rounds`` picks from all rounds, given ascending.
 
-        The last state of a rank stays: a rank that has died may return.
+        The last state of each rank is never deleted, because a rank that has died may return.
         """
         archives = dict[Path, int]()
         for path in self.folder.glob(f"{host()}*.{self.run}.*.tar"):
             name = parse_name(path.name)
             if name and name.round is not None and re.fullmatch(r"(-rank-\d+)?", name.host.removeprefix(host())):
                 archives[path] = name.round
-        unwanted = set(wanted(sorted(set(archives.values()))))
-        for old in sorted((path for path in archives if archives[path] in unwanted), key=archives.__getitem__):
-            later = [path for path, round in archives.items() if round > archives[old]]
-            owners = {_owner(member) for path in later for member in list_members(path)}
-            if owners.issuperset(map(_owner, list_members(old))):
+        obsolete_rounds = set(select_rounds(sorted(set(archives.values()))))
+        for old_archive in sorted(
+            (path for path in archives if archives[path] in obsolete_rounds), key=archives.__getitem__
+        ):
+            later_archives = [path for path, round in archives.items() if round > archives[old_archive]]
+            owners = {_owner(member) for path in later_archives for member in list_members(path)}
+            if owners.issuperset(map(_owner, list_members(old_archive))):
                 # Other ranks have written there too, and may not have waited for the disk yet.
-                for path in (*later, self.folder):
+                for path in (*later_archives, self.folder):
                     sync_path(path)
-                old.unlink(missing_ok=True)
+                old_archive.unlink(missing_ok=True)
 
     def close(self) -> None:
         """Close all files."""
@@ -152,93 +155,104 @@ class HostFiles:
             os.close(self._open.pop(name))
 
     def _append_all(self, records: Iterable[tuple[str, Sequence[bytes]]]) -> None:
-        """Append whole records to their files, many short ones by one call; those before an error are written."""
+        """Append records, each given as a file name and parts, combining short records into one system call.
+
+        If ``records`` raises an error, the records before it are still written.
+        """
         name, parts, size = "", list[bytes](), 0
         try:
-            for file, record in records:
-                if parts and file != name:
-                    full, parts, size = parts, [], 0
-                    self._append(name, full)
-                name = file
+            for file_name, record in records:
+                if parts and file_name != name:
+                    batch, parts, size = parts, [], 0
+                    self._append(name, batch)
+                name = file_name
                 parts += record
                 size += sum(map(len, record))
                 if size >= _BATCH or len(parts) >= _PARTS:
-                    full, parts, size = parts, [], 0
-                    self._append(name, full)
+                    batch, parts, size = parts, [], 0
+                    self._append(name, batch)
         finally:
             if parts:
                 self._append(name, parts)
 
     def _append(self, name: str, parts: Sequence[bytes]) -> None:
-        """Append by one call, which no other process interrupts."""
+        """Append ``parts`` to a file by one system call, which no other process interrupts."""
         if name not in self._open:
-            if name.endswith(".tar"):  # one checkpoint after the other
-                for old in [known for known in self._open if known.endswith(".tar")]:
-                    self._close(old)
+            if name.endswith(".tar"):  # Only one archive is open at a time.
+                for old_name in [open_name for open_name in self._open if open_name.endswith(".tar")]:
+                    self._close(old_name)
             # A pipe without a reader would block.
             flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
             self._open[name] = os.open(self.folder / name, flags, self._mode)
         if name.endswith(".tar"):
             self._unsynced.add(name)
-        written = os.writev(self._open[name], parts)
-        if written < sum(map(len, parts)):  # the disk is nearly full, or the content longer than one call can write
+        written_bytes = os.writev(self._open[name], parts)
+        if written_bytes < sum(map(len, parts)):  # The disk is nearly full, or the content is too long for one call.
             for part in parts:
-                while written < len(part):
-                    written += os.write(self._open[name], memoryview(part)[written:])
-                written -= len(part)
+                while written_bytes < len(part):
+                    written_bytes += os.write(self._open[name], memoryview(part)[written_bytes:])
+                written_bytes -= len(part)
 
 
 def _lines(events: list[dict[str, Any]]) -> bytes:
-    """Return a line for each event, which begins with a line break of its own."""
+    """Return one line of JSON for each event, with a line break both before and after it."""
     parts = msgspec.json.format(_ENCODER.encode(events), indent=0)[1:-1].split(b'}, {"rank": ')
-    if len(parts) > len(events):  # an event has a list of such tables
+    if len(parts) > len(events):  # An event itself contains a list of dictionaries that begin with "rank".
         return b"".join(b"\n%b\n" % msgspec.json.format(_ENCODER.encode(event), indent=0) for event in events)
     return b"\n%b\n" % b'}\n\n{"rank": '.join(parts)
 
 
 def _owner(member: str) -> str:
-    """Return the rank that a member is of, as "rank-0003"."""
+    """Return the rank to which a member belongs, in the form "rank-0003"."""
     return member.partition(".")[0]
 
 
-def _head(name: str, size: int, when: int, stamp: str) -> bytes:
-    """Return the header of a member; ``tarfile`` takes ten times as long, and most differ in the name alone."""
-    text = name.encode()
-    if len(text) > _NAME_BYTES:
-        return _make_head(name, size, when, stamp)
-    blank, checksum = _blank_head(size, when, stamp)
-    return b"%b%b%06o%b" % (text, blank[len(text) : _CHECKSUM.start], checksum + sum(text), blank[_CHECKSUM.stop :])
+def _head(name: str, size: int, mtime: int, stamp: str) -> bytes:
+    """Return the tar header of a member, by writing its name into a cached header.
+
+    ``tarfile`` takes ten times as long, and most headers differ only in the name.
+    """
+    name_bytes = name.encode()
+    if len(name_bytes) > _NAME_BYTES:
+        return _make_head(name, size, mtime, stamp)
+    blank_header, checksum = _blank_head(size, mtime, stamp)
+    return b"%b%b%06o%b" % (
+        name_bytes,
+        blank_header[len(name_bytes) : _CHECKSUM.start],
+        checksum + sum(name_bytes),
+        blank_header[_CHECKSUM.stop :],
+    )
 
 
 @lru_cache(maxsize=64)
-def _blank_head(size: int, when: int, stamp: str) -> tuple[bytes, int]:
-    """Return the header of a member without a name, and its checksum: the sum of its bytes."""
-    blank = _make_head("", size, when, stamp)
-    return blank, int(blank[_CHECKSUM], 8)
+def _blank_head(size: int, mtime: int, stamp: str) -> tuple[bytes, int]:
+    """Return the tar header of a member without a name, and its checksum, which is the sum of its bytes."""
+    blank_header = _make_head("", size, mtime, stamp)
+    return blank_header, int(blank_header[_CHECKSUM], 8)
 
 
-def _make_head(name: str, size: int, when: int, stamp: str) -> bytes:
+def _make_head(name: str, size: int, mtime: int, stamp: str) -> bytes:
     header = tarfile.TarInfo(name)
-    header.size, header.mtime = size, when
+    header.size, header.mtime = size, mtime
     header.uname = stamp
     return header.tobuf(tarfile.GNU_FORMAT)
 
 
 def last_run(folder: Path) -> int:
-    """Return the highest number of a run with files in a folder, which a new run has to exceed; 0 if there is none."""
+    """Return the highest run number among the files in a folder, or 0 if there is none. A new run must exceed it."""
     return max((name.run for path in list_folder(folder) if (name := parse_name(path.name))), default=0)
 
 
 def members(folder: Path) -> Mapping[str, Place]:
-    """Return the states and models of all starts of the folder's run, by name; see ``choose_files``."""
+    """Return the locations of the states and models of all starts of the folder's run, by name."""
     return choose_files(folder).members
 
 
 def remove_old(folder: Path, run: int) -> None:
-    """Delete the files of the runs before ``run``, and those of single ranks and processes; 0: none."""
+    """Delete the files of the runs before ``run``, and the files of single ranks and processes, unless ``run`` is 0."""
     if not run:
         return
-    old = [path for path in list_folder(folder) if (name := parse_name(path.name)) and name.run < run]
-    records = [path for path in folder.glob("fit-*.json") if re.fullmatch(r"fit-\d{4,5}", path.stem)]
-    for path in (*old, *folder.glob("rank-*"), *folder.glob(".rank-*"), *records):
+    old_files = [path for path in list_folder(folder) if (name := parse_name(path.name)) and name.run < run]
+    fit_records = [path for path in folder.glob("fit-*.json") if re.fullmatch(r"fit-\d{4,5}", path.stem)]
+    for path in (*old_files, *folder.glob("rank-*"), *folder.glob(".rank-*"), *fit_records):
         path.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""The number of a format, as a file gives it."""
+"""Checks of the format number that a stored file declares."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ class NewerFormatError(ResultsError):
     """A file was written by a later release. Readers that skip damaged files do not skip this one."""
 
 
-def refuse_newer(number: object, where: object) -> None:
-    """Raise NewerFormatError if ``number`` is that of a later format."""
+def refuse_newer(number: object, source: object) -> None:
+    """Raise NewerFormatError if ``number`` belongs to a later format. ``source`` names the file in the message."""
     if type(number) is int and number > FORMAT:
-        raise NewerFormatError(f"{where} has format {number} and this dmtl reads formats 1 to {FORMAT}: upgrade dmtl.")
+        raise NewerFormatError(f"{source} has format {number} and this dmtl reads formats 1 to {FORMAT}: upgrade dmtl.")
 
 
-def checked(number: object, where: object) -> int:
-    """Return the format that a file claims; raise ResultsError if this version cannot read it."""
-    refuse_newer(number, where)
+def checked(number: object, source: object) -> int:
+    """Return the format number that a file declares. Raise ResultsError if this version cannot read that format."""
+    refuse_newer(number, source)
     if type(number) is not int or number < 1:
-        raise ResultsError(f"{where} has format {str(number)[:20]!r}, and a format is a number from 1 to {FORMAT}.")
+        raise ResultsError(f"{source} has format {str(number)[:20]!r}, and a format is a number from 1 to {FORMAT}.")
     return number

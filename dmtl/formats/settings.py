@@ -1,8 +1,9 @@
-"""Stored settings in today's terms, and today's settings in the terms of the digests that are stored.
+"""The conversion of stored settings to the current format, and of current settings to the form that digests hash.
 
-A stored configuration names every setting that its release had. What was added later is completed from ``table``, so
-that no later default reaches it. Digests go the other way: they leave out an added setting while it has its earlier
-value, so that the names of folders, the origins of checkpoints and the keys of studies outlast the addition.
+A stored configuration names every setting that its release had. Settings that were added later are filled in from
+``table``, so that no later default changes a stored run. Digests do the reverse. They leave out an added setting while
+it has its earlier value, so that the names of folders, the origins of checkpoints and the keys of studies outlast the
+addition.
 """
 
 from __future__ import annotations
@@ -17,12 +18,15 @@ from dmtl.formats.table import FORMAT, SETTINGS
 __all__ = ["UNSTORED", "completed", "format_of", "is_dump", "map_specs", "numbered", "resumed", "without_additions"]
 
 Change = Callable[[str, dict[str, Any]], dict[str, Any]]
-"""kind and spec of a component -> its new spec"""
+"""A function that takes the kind and the spec of a component, and returns its new spec."""
 
 DIGESTS = 2
-"""the format whose settings are in every digest"""
+"""The format whose settings are included in every digest."""
 UNSTORED = {"format": 3, "preprocessing": "robust"}
-"""The mark of new settings. ``Config.format`` keeps its released default 3, but no run of format 3 has this pair."""
+"""The pair of values that marks settings as new, and not stored.
+
+``Config.format`` keeps its released default 3, but no run of format 3 has this pair.
+"""
 _KINDS = {
     **{kind: kind for kind in ("data", "shift", "features", "task", "partition", "topology", "algorithm")},
     "compressor": "compressor",
@@ -36,100 +40,116 @@ _ALWAYS = frozenset(
     "eval_every seed dtype ranks link splits join slow pace max_age seconds transport force on_failure patience "
     "checkpoint_every out overwrite stall_warn trace".split()
 )
-"""the settings in each configuration that format 1 or 2 has written"""
+"""The settings that appear in every configuration that was written in format 1 or 2."""
 _EDITED = 5
-"""how many of them a user may have deleted from such a file"""
+"""The number of settings that a user may have deleted from a configuration of format 1 or 2."""
 
 
-def is_dump(raw: Mapping[str, Any]) -> bool:
+def is_dump(raw_settings: Mapping[str, Any]) -> bool:
     """Return whether nearly all settings are named, as in a file that dmtl has written."""
-    return len(_ALWAYS - raw.keys()) <= _EDITED
+    return len(_ALWAYS - raw_settings.keys()) <= _EDITED
 
 
-def format_of(raw: Mapping[str, Any], where: object = "the configuration") -> int:
-    """Return the format of settings: by their number, else by their shape. Those written by hand have today's."""
-    if "format" in raw:
-        number = checked(raw["format"], where)
-        return FORMAT if all(raw.get(key) == value for key, value in UNSTORED.items()) else number
-    if not is_dump(raw) or any(value is None for value in raw.values()):  # TOML has no None
+def format_of(raw_settings: Mapping[str, Any], source: object = "the configuration") -> int:
+    """Return the format of settings, from their key "format" or else from the keys that they have.
+
+    Settings that were written by hand have the current format. ``source`` names the settings in errors.
+    """
+    if "format" in raw_settings:
+        number = checked(raw_settings["format"], source)
+        return FORMAT if all(raw_settings.get(key) == value for key, value in UNSTORED.items()) else number
+    if not is_dump(raw_settings) or any(value is None for value in raw_settings.values()):  # TOML has no None.
         return FORMAT
-    return 2 if raw.keys() & {"tune", "start_from", "place", "timeline"} else 1
+    return 2 if raw_settings.keys() & {"tune", "start_from", "place", "timeline"} else 1
 
 
-def numbered(raw: Mapping[str, Any], where: object = "the configuration") -> dict[str, Any]:
-    """Return settings with the number of their format, which overriding some of them no longer hides.
+def numbered(raw_settings: Mapping[str, Any], source: object = "the configuration") -> dict[str, Any]:
+    """Return the settings with an explicit format number, so that later overrides cannot change the detected format.
 
     Raises ResultsError for a newer format.
     """
-    number = {"format": format_of(raw, where)}
-    return {**number, **raw, **number}  # The number is the first key.
+    format_entry = {"format": format_of(raw_settings, source)}
+    return {**format_entry, **raw_settings, **format_entry}  # The number is the first key.
 
 
-def completed(raw: Mapping[str, Any], number: int) -> dict[str, Any]:
-    """Return settings of that format with all that it did not have."""
-    settings = map_specs(raw, _of_format_1) if number == 1 else dict(raw)
-    for later in range(number + 1, FORMAT + 1):
-        added = SETTINGS.get(later, {})
-        settings = map_specs({**added.get("config", {}), **settings}, partial(_complete_spec, added))
+def completed(raw_settings: Mapping[str, Any], version: int) -> dict[str, Any]:
+    """Return settings of format ``version`` with each later setting added, at the value that it implicitly had."""
+    settings = map_specs(raw_settings, _of_format_1) if version == 1 else dict(raw_settings)
+    for later_version in range(version + 1, FORMAT + 1):
+        additions = SETTINGS.get(later_version, {})
+        settings = map_specs({**additions.get("config", {}), **settings}, partial(_complete_spec, additions))
     return settings
 
 
-def resumed(stored: Mapping[str, Any], before: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Return what replaces the ``stored`` settings of an earlier format when its run resumes; None: they stay.
+def resumed(
+    stored_settings: Mapping[str, Any], old_settings: Mapping[str, Any], new_settings: Mapping[str, Any]
+) -> dict[str, Any] | None:
+    """Return the settings to store when a run of an earlier format resumes, or None if they need no change.
 
-    ``before`` are the same in today's terms, and ``now`` those of the resumed run. Only what the user has changed, such
-    as the number of rounds, is written, so the file keeps its format.
+    ``stored_settings`` are the settings in the file, ``old_settings`` are the same in the current format, and
+    ``new_settings`` belong to the resumed run. Only the user's changes, such as the number of rounds, are written, so
+    the file keeps its format.
     """
-    unwritten = (*_SPEC_KEYS, "out", "planning")
-    changed = {key: value for key, value in now.items() if value != before[key] and key not in unwritten}
-    return {**numbered(stored), **changed} if changed else None
+    ignored_keys = (*_SPEC_KEYS, "out", "planning")
+    changes = {
+        key: value for key, value in new_settings.items() if value != old_settings[key] and key not in ignored_keys
+    }
+    return {**numbered(stored_settings), **changes} if changes else None
 
 
 def _of_format_1(kind: str, spec: dict[str, Any]) -> dict[str, Any]:
-    """Return a component with what a row of the table cannot say."""
+    """Return a component's spec of format 1 with the changes that the table of added settings cannot express."""
     if kind == "screen" and spec["name"] in ("balance", "sketch-guard"):
         return {"stop" if key == "horizon" else key: value for key, value in spec.items()}
     if (kind, spec["name"], spec.get("form")) == ("algorithm", "mgda", "neighbourhood"):
-        return {"tolerance": 0.1, **spec}  # this form has no use for it, and refuses any other
+        return {"tolerance": 0.1, **spec}  # This form ignores the tolerance, but refuses any other value.
     return spec
 
 
-def _complete_spec(added: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]) -> dict[str, Any]:
-    return spec | {key: value for key, value in added.get(f"{kind} {spec['name']}", {}).items() if key not in spec}
+def _complete_spec(additions: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]) -> dict[str, Any]:
+    return spec | {key: value for key, value in additions.get(f"{kind} {spec['name']}", {}).items() if key not in spec}
 
 
-def without_additions(plain: Mapping[str, Any]) -> dict[str, Any]:
-    """Return today's settings without the added ones that have their earlier values."""
-    settings = dict(plain)
-    for later in range(DIGESTS + 1, FORMAT + 1):
-        added = SETTINGS.get(later, {})
-        settings = map_specs(_without(added.get("config", {}), settings), partial(_component_without, added))
+def without_additions(current_settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings without each later addition that has the value which it implicitly had before."""
+    settings = dict(current_settings)
+    for later_version in range(DIGESTS + 1, FORMAT + 1):
+        additions = SETTINGS.get(later_version, {})
+        settings = map_specs(_without(additions.get("config", {}), settings), partial(_component_without, additions))
     return settings
 
 
-def _component_without(added: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]) -> dict[str, Any]:
-    return _without(added.get(f"{kind} {spec['name']}", {}), spec)
+def _component_without(additions: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]) -> dict[str, Any]:
+    return _without(additions.get(f"{kind} {spec['name']}", {}), spec)
 
 
-def _without(earlier: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Leave out what has its earlier value. What is not given has today's default, and is marked by None."""
-    whole = {**dict.fromkeys(earlier), **given}
-    return {key: value for key, value in whole.items() if key not in earlier or value != earlier[key]}
+def _without(earlier_values: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings without those that equal their ``earlier_values``.
+
+    An added setting that is absent has the current default, and is marked by None.
+    """
+    all_settings = {**dict.fromkeys(earlier_values), **settings}
+    return {
+        key: value for key, value in all_settings.items() if key not in earlier_values or value != earlier_values[key]
+    }
 
 
-def map_specs(raw: Mapping[str, Any], change: Change) -> dict[str, Any]:
-    """Return settings in which each component that is a table is changed, also those inside other components."""
-    settings = {key: _change(_KINDS[key], value, change) if key in _KINDS else value for key, value in raw.items()}
-    if isinstance(chain := raw.get("screen"), list | tuple):
+def map_specs(raw_settings: Mapping[str, Any], change: Change) -> dict[str, Any]:
+    """Return the settings with ``change`` applied to each component's spec that is a mapping, including nested ones."""
+    settings = {
+        key: _change(_KINDS[key], value, change) if key in _KINDS else value for key, value in raw_settings.items()
+    }
+    if isinstance(chain := raw_settings.get("screen"), list | tuple):
         kinds = ["pre-screen"] * (len(chain) - 1) + ["screen"]
         settings["screen"] = [_change(kind, spec, change) for kind, spec in zip(kinds, chain, strict=False)]
-    if isinstance(groups := raw.get("byzantine"), list | tuple):
+    if isinstance(groups := raw_settings.get("byzantine"), list | tuple):
         settings["byzantine"] = [map_specs(group, change) if isinstance(group, Mapping) else group for group in groups]
     return settings
 
 
 def _change(kind: str, spec: Any, change: Change) -> Any:
+    """Apply ``change`` to the specs nested in ``spec``, and then to ``spec`` itself. Other values pass unchanged."""
     if not (isinstance(spec, Mapping) and isinstance(spec.get("name"), str)):
         return spec
-    inner = "attack" if kind == "attack" else "penalty"
-    return change(kind, {key: _change(inner, value, change) for key, value in spec.items()})
+    inner_kind = "attack" if kind == "attack" else "penalty"
+    return change(kind, {key: _change(inner_kind, value, change) for key, value in spec.items()})

@@ -1,7 +1,7 @@
-"""What each format has added, and what a file of an earlier format means by its absence.
+"""The additions of each format, and the values that files of earlier formats imply by lacking them.
 
 A setting that is added to ``Config`` needs a row in ``SETTINGS``. One that is added to a component needs a row if its
-default changes models. The value in the row is that with which the earlier releases' models are reached.
+default changes models. The row holds the value that reproduces the models of earlier releases.
 """
 
 from __future__ import annotations
@@ -41,66 +41,73 @@ __all__ = [
 ]
 
 FORMAT = 11
-"""the format that this version writes"""
+"""The format that this version writes."""
 FIRST_FORMAT_WITH_SAMPLES = 5
-"""before it, a rank of a large mixed model kept its nearest tasks and no common sample"""
+"""Before this format, a rank of a large mixed model kept its nearest tasks and no common sample."""
 
 _PENALTIES = (
     *("clustered", "dmtrl", "dsml", "hierarchical", "joint-sparse", "mean-regularised", "relationship", "rmtfl"),
     *("robust-mtl", "smtl", "trace-norm"),
 )
 FIRST_FORMAT_WITH_TRUST = 7
-"""before it, 'auto' chose a 'median-pull' without trust_majority, and the seals of wide tasks had no nonce"""
+"""Before this format, 'auto' chose a 'median-pull' without trust_majority, and the seals of wide tasks had no nonce."""
 FIRST_FORMAT_WITH_KEPT_CLASSES = 7
-"""before it, held-out groups with several classes could take all rows of one from training"""
+"""Before this format, held-out groups with several classes could remove all rows of one class from training."""
 FIRST_FORMAT_WITH_TASK_DIGESTS = 3
-"""Before it, the identity of a run hashed the bits of all generated tasks together."""
+"""Before this format, the identity of a run hashed the bits of all generated tasks together."""
 FIRST_FORMAT_WITH_LIMITED_WEIGHTS = 5
-"""Before it, the pooled figures of a fit did not limit the weight of a task."""
+"""Before this format, the pooled figures of a fit did not limit the weight of a task."""
 FIRST_FORMAT_WITH_SUMMARIES = 4
-"""Before it, 'auto' never chose the mixed model."""
+"""Before this format, 'auto' never chose the mixed model."""
 FIRST_FORMAT_WITH_SHARED_ROWS = 5
-"""Before it, tasks with the same rows drew their test rows separately."""
+"""Before this format, tasks with the same rows drew their test rows separately."""
 FIRST_FORMAT_WITH_T_TESTS = 5
-"""Before it, the stars in the table of a study came from another test."""
+"""Before this format, the stars in the table of a study came from another test."""
 FIRST_FORMAT_WITH_BEST_ALONE = 7
-"""Before it, a study did not compare with the best local model."""
+"""Before this format, a study did not compare with the best local model."""
 FIRST_FORMAT_WITH_ONE_BASELINE = 11
-"""Before it, learning alone had the scale of the run beside it."""
+"""Before this format, the baseline of learning alone used the scaling of the run that it was compared with.
+"""
 FIRST_FORMAT_WITH_EXACT_LOCAL = 11
-"""Before it, 'local' took gradient steps even where a proximal map leads to the minimiser at once."""
+"""Before this format, 'local' took gradient steps even where a proximal map leads to the minimiser at once."""
 FIRST_FORMAT_WITH_PLANNING = 11
-"""Before it, stored settings had no table ``planning``."""
+"""Before this format, stored settings had no table ``planning``."""
 FIRST_FORMAT_WITH_STATED_TARGETS = 11
-"""Before it, only a loss of counts decided whether the whole numbers in a table are classes."""
+"""Before this format, only a loss of counts decided whether the whole numbers in a table are classes."""
 FIRST_FORMAT_WITH_HONEST_RANK = 8
-"""Before it, all ranks of a run could be Byzantine."""
+"""Before this format, all ranks of a run could be Byzantine."""
 FIRST_FORMAT_WITH_TUNING_FOLDS = 8
-"""Before it, ``--tune`` always judged on a single split."""
+"""Before this format, ``--tune`` always judged on a single split."""
 FIRST_FORMAT_WITH_SELECTION = 8
-"""Before it, screened sparse penalties kept all features."""
+"""Before this format, screened sparse penalties kept all features."""
 FIRST_FORMAT_WITH_FILLED_PLACES = 8
-"""Before it, a screen took each neighbour without a valid message for an attacker."""
+"""Before this format, a screen counted each neighbour without a valid message as an attacker."""
 FIRST_FORMAT_WITH_LASTING_PULL = 8
-"""Before it, 'auto' chose no step size for neural networks, and long training undid what their pull had gained."""
+"""Before this format, 'auto' set no step size for neural networks, so long training undid the gain of their pull.
+"""
 FIRST_FORMAT_WITH_BOUNDED_SLOPES = 9
-"""Before it, the mixed model could give a task wild slopes for long-tailed columns, or for rare categories."""
+"""Before this format, the mixed model could give a task extreme slopes for long-tailed columns, or for rare categories.
+"""
 FIRST_FORMAT_WITH_RARE_EVENTS = 9
-"""Before it, tasks without an event could decide the vote of ``--tune``, and a task's only event was never held out."""
+"""Before this format, tasks without an event could decide the vote of ``--tune``, and a task's only event was never
+held out.
+"""
 FIRST_FORMAT_WITH_MATCHED_CELLS = 9
-"""Before it, the cells of a study each took their own solver and scored their own honest ranks."""
+"""Before this format, the cells of a study each took their own solver and scored their own honest ranks."""
 FIRST_FORMAT_WITH_HELD_OUT_SCORES = 9
-"""Before it, 'resilient-mtl' scored on the training rows of a fixed table, unless its settings said otherwise."""
+"""Before this format, 'resilient-mtl' scored on the training rows of a fixed table, unless its settings said otherwise.
+"""
 FIRST_FORMAT_WITH_FULL_FORWARDING = 10
-"""Before it, wrappers hid from the screen how a method divides its rows, renormalises and counts its rounds."""
+"""Before this format, wrappers hid from the screen how a method divides its rows, renormalises and counts its rounds.
+"""
 FIRST_FORMAT_WITH_LEARNT_STRENGTH = 11
-"""Before it, ``--screen auto`` left the strength of 'laplacian' at 1."""
+"""Before this format, ``--screen auto`` left the strength of 'laplacian' at 1."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {
         "config": {"own_vector": "copy"},
         "algorithm fedspd": {"local_steps": 0},
-        "algorithm gradient-tracking": {"cap": inf},  # with any cap each rank keeps its own default step
+        "algorithm gradient-tracking": {"cap": inf},  # With any cap, each rank keeps its own default step.
         "algorithm mgda": {"tolerance": 0.0},
         "compressor quantise": {"bucket": 10**9},
         "data file": {"by_type": True},
@@ -186,7 +193,11 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     },
     11: {},
 }
-"""format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""
+"""The value that each added setting had in all earlier formats.
+
+The keys are the format that added the setting, then 'config' or the 'KIND NAME' of a component, and then the name of
+the setting.
+"""
 
 ARRAYS: Mapping[int, tuple[str, ...]] = {
     2: ("*.moments.*", "*.unit", "*.solved", "*.floor", "*.curvature", "*.root", "model.whole", "model.told"),
@@ -206,4 +217,4 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     ),
     11: (),
 }
-"""format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""
+"""The name patterns of the arrays that each format added to a state. An earlier state gets their values of round 0."""

@@ -14,7 +14,7 @@ COMPONENTS = {
         "uniform": "weights:uniform",
     },
 }
-"""kind -> command-line name -> module:class"""
+"""The import path ``module:name`` of each component, by its kind and then by its name on the command line."""
 
 if TYPE_CHECKING:
     from dmtl.network.topology import Topology as Topology

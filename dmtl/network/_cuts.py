@@ -1,7 +1,7 @@
-"""Sets of ranks without which a graph falls apart.
+"""Vertex cuts, which are sets of ranks whose removal disconnects a graph.
 
-Every rank searches for parts and for the worst cut before round 0, and must get the same result. So these searches use
-no eigenvectors, and on an undirected graph they do not load networkx.
+Every rank searches for connected components and for the worst cut before round 0, and must get the same result. So
+these searches use no eigenvectors, and on an undirected graph they do not load networkx.
 """
 
 from __future__ import annotations
@@ -19,28 +19,31 @@ __all__ = ["find_parts", "find_small_cut", "find_worst_cut"]
 Neighbours = Sequence[Sequence[int]]
 
 SWEEP_WORK = 20_000
-"""Links that the sweeps of one part may visit in all, which lets them start from every rank of a small graph."""
+"""The total number of links that the sweeps of one component may visit. In a small graph, every rank starts one."""
 EXACT_RANKS = 64
-"""Up to so many ranks, the smallest cut is computed by flows, which takes a tenth of a second."""
+"""The largest number of ranks for which the minimum cut is computed by maximum flows, in a tenth of a second."""
 
 
-def find_parts(links: Links, removed: Collection[int]) -> list[list[int]]:
-    """Return the groups of ranks that still reach each other without the ``removed`` ones, the largest first."""
-    remaining = set(range(links.size)).difference(removed)
+def find_parts(links: Links, removed_ranks: Collection[int]) -> list[list[int]]:
+    """Return the (strongly) connected components that remain without the ``removed_ranks`` ranks, the largest first."""
+    remaining_ranks = set(range(links.size)).difference(removed_ranks)
     if not links.directed:
-        return sorted(_split(_list_neighbours(links), remaining), key=len, reverse=True)
+        return sorted(_split(_list_neighbours(links), remaining_ranks), key=len, reverse=True)
     import networkx as nx
 
-    graph = nx.DiGraph(pair for pair in links.pairs.tolist() if remaining.issuperset(pair))
-    graph.add_nodes_from(remaining)
+    graph = nx.DiGraph(pair for pair in links.pairs.tolist() if remaining_ranks.issuperset(pair))
+    graph.add_nodes_from(remaining_ranks)
     return sorted(sorted(map(sorted, nx.strongly_connected_components(graph))), key=len, reverse=True)
 
 
 def find_small_cut(links: Links) -> list[int]:
-    """Return one or two ranks that cut a connected graph, or none. In a large graph a pair may be missed."""
+    """Return one or two ranks whose removal disconnects a connected graph, or an empty list.
+
+    In a large graph, the search may miss such a pair.
+    """
     import networkx as nx
 
-    if 2 * min(links.degree.min(), links.reversed().degree.min()) > links.size:  # Any two share three neighbours.
+    if 2 * min(links.degree.min(), links.reversed().degree.min()) > links.size:  # Any two ranks share three neighbours.
         return []
     graph = (nx.DiGraph if links.directed else nx.Graph)(links.pairs.tolist())
     if len(graph) < max(links.size, 3) or len(find_parts(links, ())) > 1:
@@ -48,36 +51,43 @@ def find_small_cut(links: Links) -> list[int]:
     if links.size <= EXACT_RANKS:
         cuts = [nx.minimum_node_cut(graph)]
     else:
-        joints = [[rank] for rank in islice(nx.articulation_points(graph.to_undirected(as_view=True)), 1)]
-        cuts = joints or [find_worst_cut(links, 2, range(links.size))]
+        single_rank_cuts = [[rank] for rank in islice(nx.articulation_points(graph.to_undirected(as_view=True)), 1)]
+        cuts = single_rank_cuts or [find_worst_cut(links, 2, range(links.size))]
     return next((sorted(cut) for cut in cuts if len(cut) <= 2 and len(find_parts(links, cut)) > 1), [])
 
 
-def find_worst_cut(links: Links, count: int, free: Sequence[int]) -> list[int]:
-    """Return ``count`` of the ``free`` ranks whose removal leaves small parts. The order of ``free`` breaks ties.
+def find_worst_cut(links: Links, count: int, candidates: Sequence[int]) -> list[int]:
+    """Return ``count`` of the ``candidates`` whose removal leaves small components. Their order breaks ties.
 
-    The best choice is NP-hard, so the largest part is cut again and again where a sweep finds it narrowest. Ranks that
-    are too few for a further cut surround the rank with the fewest neighbours, whose screen they are likeliest to beat.
-    Where the hubs hold the graph together, as in a scale-free one, they are taken instead.
+    The best choice is NP-hard, so the largest component is cut repeatedly where a sweep finds it narrowest. If too few
+    ranks are left for a further cut, they surround the rank with the fewest neighbours, whose screen they are likeliest
+    to defeat. The candidates of the highest degree are returned instead if their removal leaves a smaller largest
+    component, as it does in a scale-free graph.
     """
     neighbours = _list_neighbours(links)
-    hubs = sorted(free, key=lambda rank: -len(neighbours[rank]))[:count]
-    priority = {rank: index for index, rank in enumerate(free)}
-    parts = sorted((-len(part), part) for part in _split(neighbours, set(free)))
-    chosen: list[int] = []
-    while len(chosen) < count:
+    hubs = sorted(candidates, key=lambda rank: -len(neighbours[rank]))[:count]
+    priority = {rank: index for index, rank in enumerate(candidates)}
+    parts = sorted((-len(part), part) for part in _split(neighbours, set(candidates)))
+    cut_ranks: list[int] = []
+    while len(cut_ranks) < count:
         part = set(heapq.heappop(parts)[1])
-        starts = sorted(part, key=lambda rank: (len(part.intersection(neighbours[rank])), priority[rank]))
-        cut = _find_narrowest(neighbours, starts, count - len(chosen))
-        cut = cut or sorted(part.intersection(neighbours[starts[0]]))[: count - len(chosen)] or starts
-        chosen += cut
+        ranks_by_degree = sorted(part, key=lambda rank: (len(part.intersection(neighbours[rank])), priority[rank]))
+        cut = _find_narrowest(neighbours, ranks_by_degree, count - len(cut_ranks))
+        cut = (
+            cut
+            or sorted(part.intersection(neighbours[ranks_by_degree[0]]))[: count - len(cut_ranks)]
+            or ranks_by_degree
+        )
+        cut_ranks += cut
         for connected_component in _split(neighbours, part.difference(cut)):
             heapq.heappush(parts, (-len(connected_component), connected_component))
-    return min(chosen, hubs, key=lambda cut: max(map(len, _split(neighbours, set(free).difference(cut))), default=0))
+    return min(
+        cut_ranks, hubs, key=lambda cut: max(map(len, _split(neighbours, set(candidates).difference(cut))), default=0)
+    )
 
 
 def _list_neighbours(links: Links) -> Neighbours:
-    """Return the neighbours of each rank, whichever way their links go."""
+    """Return the neighbours of each rank, ignoring the direction of links."""
     if links.directed:
         links = linked(links.pairs, links.size, directed=False)
     sources = links.source.tolist()
@@ -85,26 +95,28 @@ def _list_neighbours(links: Links) -> Neighbours:
 
 
 def _visit(neighbours: Neighbours, start: int, unvisited: set[int]) -> list[int]:
-    """Return the ranks in breadth-first order from ``start``, and take them out of ``unvisited``."""
+    """Return the ``unvisited`` ranks that ``start`` reaches, in breadth-first order, and remove them from that set."""
     order = [start]
     unvisited.remove(start)
     for rank in order:
-        for other in neighbours[rank]:
-            if other in unvisited:
-                unvisited.remove(other)
-                order.append(other)
+        for neighbour in neighbours[rank]:
+            if neighbour in unvisited:
+                unvisited.remove(neighbour)
+                order.append(neighbour)
     return order
 
 
 def _split(neighbours: Neighbours, ranks: set[int]) -> list[list[int]]:
+    """Return the connected components of the subgraph on ``ranks``, each in ascending order."""
     unvisited = set(ranks)
     return [sorted(_visit(neighbours, rank, unvisited)) for rank in sorted(ranks) if rank in unvisited]
 
 
-def _find_narrowest(neighbours: Neighbours, part: Sequence[int], most: int) -> list[int]:
-    """Return at most ``most`` ranks that divide a connected part evenly for their number; none if no sweep finds any.
+def _find_narrowest(neighbours: Neighbours, part: Sequence[int], max_size: int) -> list[int]:
+    """Return a small and balanced cut of a connected ``part``, or an empty list if no sweep finds one.
 
-    A sweep takes the ranks in breadth-first order, or in its reverse. The later neighbours of the first t are a cut.
+    The cut has at most ``max_size`` ranks. A sweep takes the ranks in breadth-first order, or in its reverse. For each
+    t, the neighbours of the first t ranks that come later in this order form a cut.
     """
     size = len(part)
     sources = np.repeat(part, [len(neighbours[rank]) for rank in part])
@@ -119,10 +131,10 @@ def _find_narrowest(neighbours: Neighbours, part: Sequence[int], most: int) -> l
         position[order] = steps
         first_neighbour = steps.copy()
         np.minimum.at(first_neighbour, position[sources], position[targets])
-        widths = np.cumsum(np.bincount(first_neighbour, minlength=size) - 1)
-        smaller_sides = np.minimum(steps + 1, size - steps - 1 - widths)
+        cut_sizes = np.cumsum(np.bincount(first_neighbour, minlength=size) - 1)
+        smaller_sides = np.minimum(steps + 1, size - steps - 1 - cut_sizes)
         # With the square, one large cut is preferred to many small ones, each of which would cost a search.
-        scores = np.where(widths <= most, smaller_sides**2 / np.maximum(widths, 1), 0.0)
+        scores = np.where(cut_sizes <= max_size, smaller_sides**2 / np.maximum(cut_sizes, 1), 0.0)
         step = int(scores.argmax())
         if scores[step] > best_score:
             best_score = scores[step]

@@ -1,7 +1,7 @@
-"""Conditions of a network: late and lost messages, splits of the network, ranks that join later or are slow.
+"""Simulated network conditions: late and lost messages, partitions, and ranks that join late or are slow.
 
-All of it is a pure function of (seed, round, source, target), so it is the same on MPI and in the simulator, and after
-a resume.
+Every condition is a pure function of (seed, round, source, target), so it is the same on MPI, in the simulator, and
+after a run resumes.
 """
 
 from __future__ import annotations
@@ -21,39 +21,40 @@ __all__ = ["ANY_TIME", "Conditions", "Link", "Split", "parse_joins", "parse_link
 Ranks = NDArray[np.int64]
 
 TICK = 1e-3
-"""virtual seconds of a round where no pace is given"""
+"""The duration of a round in virtual seconds, if no pace is given."""
 _EDGES = 2**20
-"""more than there are ranks: round and target make one number for the random stream of a message"""
+"""A number above every rank, so that ``round * stride + target`` identifies the random stream of a message."""
 ANY_TIME = "any"
-"""in place of the round in which a rank joins"""
+"""The word that replaces the round for a rank that joins whenever its process is started."""
 _MOST = 10**9
-"""largest number allowed in the texts below"""
+"""The largest number that the parsers of this module accept."""
 
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """Delay and loss of messages, the same on every link."""
+    """The delay and the loss of messages, which are the same on every link."""
 
     delay: float = 0.0
-    """seconds from sending to arrival"""
+    """The time in seconds from sending to arrival."""
     jitter: float = 0.0
-    """largest additional delay in seconds, drawn uniformly for each message"""
+    """The largest additional delay in seconds, which is drawn uniformly for each message."""
     drop: float = 0.0
-    """probability that a message is lost"""
+    """The probability that a message is lost."""
     age: int = 0
-    """largest delay in rounds, drawn uniformly from 0 .. age; the newest message that has arrived is used again"""
+    """The largest delay in rounds. Delays are uniform on 0 .. age, and the newest message that has arrived is reused.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Split:
-    """A network that is split into groups for some rounds; links within a group stay."""
+    """A partition of the network into groups for some rounds, during which only links within a group work."""
 
     group: Mapping[int, int]
-    """rank -> its group"""
+    """The group of each rank."""
     first: int
-    """first round of the split"""
+    """The first round of the split."""
     end: int
-    """first round after it"""
+    """The first round after the split."""
 
     def cuts(self, round: int, source: int, target: int) -> bool:
         """Return whether the split cuts a link in a round."""
@@ -62,71 +63,73 @@ class Split:
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """All conditions of a run; the defaults are a perfect network."""
+    """All network conditions of a run. The defaults describe a perfect network."""
 
     seed: int = 0
     link: Link = Link()
     splits: tuple[Split, ...] = ()
     joins: Mapping[int, int] = field(default_factory=dict)
-    """rank -> the round in which it joins; the others take part from the start"""
+    """The round in which each late rank joins. All other ranks take part from the start."""
     slow: Mapping[int, float] = field(default_factory=dict)
-    """rank -> factor by which its rounds take longer"""
+    """The factor by which the rounds of each slow rank take longer."""
     pace: float = 0.0
-    """least duration in seconds of a round, on a rank that is not slow"""
+    """The minimum duration of a round in seconds, on a rank that is not slow."""
     later: frozenset[int] = frozenset()
-    """the last ranks, if they have no process at the start and join whenever one is started"""
+    """The ranks that have no process at the start, and join whenever one is started. They are the highest ranks."""
 
     @property
     def timed(self) -> bool:
-        """Whether any condition is in seconds."""
+        """Whether any condition is measured in seconds."""
         return bool(self.pace or self.slow or self.link.delay or self.link.jitter)
 
     @property
     def reach(self) -> int:
-        """Number of past rounds among which the newest message that has arrived is looked for."""
+        """The number of past rounds that are searched for the newest message that has arrived."""
         return 3 * self.link.age
 
     @property
     def unreliable(self) -> bool:
-        """Whether a message may be missing or late, counted in rounds."""
+        """Whether a message may be missing, or late by whole rounds."""
         return bool(self.splits or self.joins or self.link.drop or self.link.age)
 
     @property
     def incomplete(self) -> bool:
-        """Whether a message may be missing, or a rank not be there yet."""
+        """Whether a message may be missing or late, or a rank may have no process yet."""
         return self.unreliable or bool(self.later)
 
     def age(self, round: int, source: int, target: int) -> int:
-        """Return the age in rounds of the message that ``target`` has of ``source`` in a round; -1: none.
+        """Return the age in rounds of the message from ``source`` that ``target`` uses in a round, or -1 for none.
 
-        Where messages may be late, this is the newest that has arrived; where they are only lost, there is no older one
-        in place of a lost one. A message sent over a link that was not connected never arrives.
+        If messages may be late, the target uses the newest one that has arrived. If they can only be lost, no older
+        message replaces a lost one. A message that was sent while its link was down never arrives.
         """
-        link, cut = self.link, bool(self.splits or self.joins)
-        if cut and not self.connected(round, source, target):
+        link, has_outages = self.link, bool(self.splits or self.joins)
+        if has_outages and not self.connected(round, source, target):
             return -1
         if not (link.drop or link.age):
             return 0
         for age in range(min(3 * link.age, round) + 1):
-            lost, share = stream(self.seed, Purpose.LINK, source, (round - age) * _EDGES + target).random(2).tolist()
-            arrived = lost >= link.drop and int(share * (link.age + 1)) <= age
-            if arrived and (not cut or self.connected(round - age, source, target)):
+            loss_draw, delay_draw = (
+                stream(self.seed, Purpose.LINK, source, (round - age) * _EDGES + target).random(2).tolist()
+            )
+            has_arrived = loss_draw >= link.drop and int(delay_draw * (link.age + 1)) <= age
+            if has_arrived and (not has_outages or self.connected(round - age, source, target)):
                 return age
         return -1
 
     def find_ages(self, round: int, sources: Ranks, targets: Ranks) -> NDArray[np.int64]:
-        """Return the ``age`` of many links at once."""
+        """Return the age in rounds of the message that each of many links delivers in a round, or -1 for none."""
         ages = self._find_arrived(round, 0, sources, targets).astype(np.int64) - 1
         for age in range(1, min(self.reach, round) + 1):
-            waiting = np.flatnonzero(ages < 0)
-            waiting = waiting[self._find_connected(round, sources[waiting], targets[waiting])]
-            if not len(waiting):
+            open_links = np.flatnonzero(ages < 0)
+            open_links = open_links[self._find_connected(round, sources[open_links], targets[open_links])]
+            if not len(open_links):
                 break
-            ages[waiting[self._find_arrived(round - age, age, sources[waiting], targets[waiting])]] = age
+            ages[open_links[self._find_arrived(round - age, age, sources[open_links], targets[open_links])]] = age
         return ages
 
     def _find_arrived(self, round: int, age: int, sources: Ranks, targets: Ranks) -> Mask:
-        """Return on which links the message of a round has arrived ``age`` rounds later."""
+        """Return a mask of the links on which the message of ``round`` has arrived within ``age`` rounds."""
         link = self.link
         has_arrived = self._find_connected(round, sources, targets)
         if link.drop or link.age:
@@ -149,33 +152,33 @@ class Conditions:
         return round >= joined and not any(split.cuts(round, source, target) for split in self.splits)
 
     def wait(self, round: int, source: int, target: int) -> float:
-        """Return the delay of a message in seconds, were it not lost."""
+        """Return the delay of a message in seconds, regardless of whether the message is lost."""
         link = self.link
         return link.delay + (link.jitter * self._draw(round, source, target)[1] if link.jitter else 0.0)
 
     def delay(self, round: int, source: int, target: int) -> float:
-        """Return the delay of a message in seconds; infinite if it is lost."""
-        lost = self.link.drop and self._draw(round, source, target)[0] < self.link.drop
-        return float("inf") if lost else self.wait(round, source, target)
+        """Return the delay of a message in seconds, or infinity if the message is lost."""
+        is_lost = self.link.drop and self._draw(round, source, target)[0] < self.link.drop
+        return float("inf") if is_lost else self.wait(round, source, target)
 
     def cost(self, rank: int, round: int) -> float:
-        """Return the duration in seconds of a round of this rank, on a virtual clock."""
+        """Return the duration of one round of a rank, in seconds on the virtual clock."""
         return (self.pace or TICK) * self.slow.get(rank, 1.0)
 
     def _draw(self, round: int, source: int, target: int) -> tuple[float, float]:
-        """Return two numbers in [0, 1) for a message: one decides whether it is lost, one how late it is."""
-        lost, share = stream(self.seed, Purpose.LINK, source, round * _EDGES + target).random(2).tolist()
-        return lost, share
+        """Return two random numbers in [0, 1) for a message. The first decides its loss, and the second its delay."""
+        loss_draw, delay_draw = stream(self.seed, Purpose.LINK, source, round * _EDGES + target).random(2).tolist()
+        return loss_draw, delay_draw
 
 
 def parse_link(text: str) -> Link:
-    """Parse ``delay=0.05,jitter=0.02,drop=0.01,age=20``; every part may be left out."""
+    """Parse a text such as ``delay=0.05,jitter=0.02,drop=0.01,age=20``, in which every part is optional."""
     values: dict[str, float] = {}
     for part in text.split(",") if text else ():
         key, _, value = (side.strip() for side in part.partition("="))
         number = _number(value)
-        allowed = 0 <= number <= _MOST and (key != "age" or number.is_integer())
-        if key not in ("delay", "jitter", "drop", "age") or key in values or not allowed:
+        is_valid = 0 <= number <= _MOST and (key != "age" or number.is_integer())
+        if key not in ("delay", "jitter", "drop", "age") or key in values or not is_valid:
             raise ConfigError(
                 f"link is {text!r}: {part!r} is not understood. Write delay=SECONDS, jitter=SECONDS, "
                 f"drop=PROBABILITY or age=ROUNDS, each once and joined by commas."
@@ -187,60 +190,66 @@ def parse_link(text: str) -> Link:
 
 
 def parse_slow(text: str, ranks: int) -> dict[int, float]:
-    """Parse ``3:10x,5:2x``: rank -> factor by which its rounds take longer."""
-    slow: dict[int, float] = {}
+    """Return the factor by which each slow rank's rounds take longer, from a text such as ``3:10x,5:2x``."""
+    factors: dict[int, float] = {}
     for part in text.split(",") if text else ():
-        rank, _, times = part.partition(":")
-        factor = _number(times.strip().removesuffix("x"))
+        rank, _, factor_text = part.partition(":")
+        factor = _number(factor_text.strip().removesuffix("x"))
         if not 1 <= factor <= _MOST:
             raise ConfigError(f"slow is {text!r}: {part!r} is not RANK:TIMESx, such as 3:10x, with TIMES at least 1.")
-        slow[_rank(rank, ranks, f"slow is {text!r}", slow)] = factor
-    return slow
+        factors[_rank(rank, ranks, f"slow is {text!r}", factors)] = factor
+    return factors
 
 
 def parse_joins(text: str, ranks: int) -> dict[int, int | None]:
-    """Parse ``3@100,5@any``: rank -> the round in which it joins; None: whenever its process is started."""
+    """Return the round in which each late rank joins, from a text such as ``3@100,5@any``.
+
+    The round is None for a rank that joins whenever its process is started.
+    """
     joins: dict[int, int | None] = {}
     for part in text.split(",") if text else ():
         rank, _, round = part.partition("@")
-        joined = None if round.strip() == ANY_TIME else _whole(round)
-        if joined is not None and joined < 0:
+        join_round = None if round.strip() == ANY_TIME else _whole(round)
+        if join_round is not None and join_round < 0:
             raise ConfigError(f"join is {text!r}: {part!r} is not RANK@ROUND, such as 3@100, or RANK@any.")
-        joins[_rank(rank, ranks, f"join is {text!r}", joins)] = joined
-    later = sorted(rank for rank, joined in joins.items() if joined is None)
-    # MPI numbers its processes from 0, so the others must come first.
-    if later and later != list(range(ranks - len(later), ranks)):
+        joins[_rank(rank, ranks, f"join is {text!r}", joins)] = join_round
+    any_time_ranks = sorted(rank for rank, join_round in joins.items() if join_round is None)
+    # MPI numbers its processes from 0, so the ranks that have a process at the start must come first.
+    if any_time_ranks and any_time_ranks != list(range(ranks - len(any_time_ranks), ranks)):
         raise ConfigError(
-            f"join is {text!r}. Ranks that join at any time are the last ones: {ranks - len(later)} and up."
+            f"join is {text!r}. Ranks that join at any time are the last ones: {ranks - len(any_time_ranks)} and up."
         )
     return joins
 
 
 def parse_split(text: str, ranks: int) -> Split:
-    """Parse ``0-4|5-9@100-200``: groups of ranks, the first round of the split and the first round after it."""
-    where = f"split is {text!r}"
+    """Parse a text such as ``0-4|5-9@100-200``, which gives the groups, the first round and the exclusive end."""
+    error_prefix = f"split is {text!r}"
     groups, _, rounds = text.partition("@")
-    first, _, end = rounds.partition("-")
-    if not 0 <= _whole(first) < _whole(end):
-        raise ConfigError(f"{where}: the rounds are missing or wrong. Write GROUP|GROUP@FIRST-END, 0-4|5-9@100-200.")
-    group: dict[int, int] = {}
-    for number, part in enumerate(groups.split("|")):
+    first_text, _, end_text = rounds.partition("-")
+    if not 0 <= _whole(first_text) < _whole(end_text):
+        raise ConfigError(
+            f"{error_prefix}: the rounds are missing or wrong. Write GROUP|GROUP@FIRST-END, 0-4|5-9@100-200."
+        )
+    group_by_rank: dict[int, int] = {}
+    for group_number, part in enumerate(groups.split("|")):
         for span in part.split(","):
-            low, dash, high = span.partition("-")
-            bottom = _rank(low, ranks, where, group)
-            top = _rank(high, ranks, where) if dash else bottom
-            if top < bottom:
-                raise ConfigError(f"{where}: {span.strip()!r} runs backwards. Write the lower rank first.")
-            for rank in range(bottom, top + 1):
-                group[_rank(str(rank), ranks, where, group)] = number
-    left_out = sorted(set(range(ranks)) - set(group))
-    if left_out or len(set(group.values())) < 2:
-        what = f"rank {left_out[0]} is in no group" if left_out else "all ranks are in one group"
-        raise ConfigError(f"{where}: {what}. Name every rank in one of at least two groups.")
-    return Split(group, _whole(first), _whole(end))
+            low_text, dash, high_text = span.partition("-")
+            lowest_rank = _rank(low_text, ranks, error_prefix, group_by_rank)
+            highest_rank = _rank(high_text, ranks, error_prefix) if dash else lowest_rank
+            if highest_rank < lowest_rank:
+                raise ConfigError(f"{error_prefix}: {span.strip()!r} runs backwards. Write the lower rank first.")
+            for rank in range(lowest_rank, highest_rank + 1):
+                group_by_rank[_rank(str(rank), ranks, error_prefix, group_by_rank)] = group_number
+    missing_ranks = sorted(set(range(ranks)) - set(group_by_rank))
+    if missing_ranks or len(set(group_by_rank.values())) < 2:
+        problem = f"rank {missing_ranks[0]} is in no group" if missing_ranks else "all ranks are in one group"
+        raise ConfigError(f"{error_prefix}: {problem}. Name every rank in one of at least two groups.")
+    return Split(group_by_rank, _whole(first_text), _whole(end_text))
 
 
 def _number(text: str) -> float:
+    """Return the number in a text, or NaN if the text is no number."""
     try:
         return float(text)
     except ValueError:
@@ -248,15 +257,16 @@ def _number(text: str) -> float:
 
 
 def _whole(text: str) -> int:
-    """Return a whole number from 0 to a billion, or -1 if ``text`` is none."""
+    """Return the whole number from 0 to a billion in a text, or -1 if the text is no such number."""
     number = _number(text)
     return int(number) if text.strip().isdecimal() and number <= _MOST else -1
 
 
-def _rank(text: str, ranks: int, where: str, named: Collection[int] = ()) -> int:
+def _rank(text: str, ranks: int, error_prefix: str, used_ranks: Collection[int] = ()) -> int:
+    """Return the rank in a text. Raise ConfigError unless it is below ``ranks`` and not among the ``used_ranks``."""
     rank = _whole(text)
     if not 0 <= rank < ranks:
-        raise ConfigError(f"{where}: {text.strip()!r} is no rank. A rank is 0 .. {ranks - 1}.")
-    if rank in named:
-        raise ConfigError(f"{where}: rank {rank} is named twice. Name it once.")
+        raise ConfigError(f"{error_prefix}: {text.strip()!r} is no rank. A rank is 0 .. {ranks - 1}.")
+    if rank in used_ranks:
+        raise ConfigError(f"{error_prefix}: rank {rank} is named twice. Name it once.")
     return rank

@@ -1,4 +1,4 @@
-"""Whether values spread in a graph whose ranks reject some of their neighbours: r-robustness and connectivity.
+"""The r-robustness and connectivity of a graph, which decide whether values spread when ranks reject neighbours.
 
 A set of ranks is r-reachable if one of its members receives from r or more ranks outside it, its outsiders. A graph is
 r-robust if of any two disjoint, non-empty sets of ranks at least one is r-reachable. A rule that disregards up to b
@@ -6,10 +6,10 @@ neighbours that differ from all others never changes two sets without a member t
 so consensus needs (b + 1)-robustness, with or without Byzantine ranks. (r, s)-robustness requires that in the two sets
 together at least s members receive from r outsiders each, unless all members of one set do.
 
-Deciding it is coNP-hard. Differences from the papers: the smallest reach among all subsets of each set is computed for
-all sets at once, by a minimum over subsets, bit after bit. This takes n 2^n steps, and trying all pairs 3^n. Larger
-graphs get bounds. The lower one is mu_2 / 2: on average the members of the smaller of two sets receive from that many
-outsiders or more. The upper one comes from some pairs of sets.
+Deciding robustness is coNP-hard. Differences from the papers: the smallest reachability r among all subsets of each set
+is computed for all sets at once, by a minimum over subsets, bit after bit. This takes n 2^n steps, and trying all pairs
+3^n. Larger graphs get bounds. The lower one is mu_2 / 2: on average the members of the smaller of two sets receive from
+that many outsiders or more. The upper one comes from some pairs of sets.
 
 LeBlanc, Zhang, Koutsoukos and Sundaram, "Resilient asymptotic consensus in robust networks", IEEE Journal on Selected
 Areas in Communications 31, 2013; Shahrivar, Pirani and Sundaram, "Robustness and algebraic connectivity of random
@@ -30,15 +30,15 @@ from numpy.typing import NDArray
 __all__ = ["EXACT", "Bounds", "algebraic_connectivity", "connectivity", "joint_robustness", "margin", "robustness"]
 
 EXACT = 20
-"""largest number of ranks for which all sets are tried"""
+"""The largest number of ranks for which all sets are tried."""
 _NONE = 10_000
-"""more outsiders than any rank has"""
+"""A stand-in for infinity, which exceeds the number of outsiders of any rank."""
 
 Links = NDArray[np.bool_]
-"""(n, n) whether rank i receives from rank j, as ``topology.adjacency`` gives it"""
+"""An adjacency matrix (n, n), whose entry (i, j) says whether rank i receives from rank j."""
 Counts = NDArray[np.int64]
 Reach = NDArray[np.int16]
-"""(2^n,) a number for each set of ranks; rank i is in set s if bit i of s is set"""
+"""A table (2^n,) with a number for each set of ranks. Rank i is in set s if bit i of s is set."""
 
 
 class Bounds(NamedTuple):
@@ -57,26 +57,27 @@ class Bounds(NamedTuple):
 
 
 def robustness(links: Links) -> Bounds:
-    """Return the largest r for which the graph is r-robust; 1 for a single rank, by convention."""
+    """Return bounds on the largest r for which the graph is r-robust. By convention, r is 1 for a single rank."""
     return margin(links, np.zeros(len(links), np.int64)) if len(links) > 1 else Bounds(1, 1)
 
 
-def margin(links: Links, need: Counts) -> Bounds:
-    """Return the minimum over pairs of disjoint sets of the largest margin of a member, for two ranks or more.
+def margin(links: Links, thresholds: Counts) -> Bounds:
+    """Return bounds on the minimum, over pairs of disjoint sets, of the largest margin of a member of the pair.
 
-    The margin of a rank is the number of its outsiders minus ``need`` (n,), the number that changes its value. If it is
-    at least 0, no two sets are stuck. With a need of 0 it is the robustness.
+    The margin of a rank is its number of outsiders minus its entry in ``thresholds`` (n,), which is the number of
+    outsiders that it takes to change its value. If the result is at least 0, no two sets stay apart for ever. With
+    thresholds of 0, the result is the robustness. The graph must have at least two ranks.
     """
-    need = np.minimum(need, _NONE // 2)
+    thresholds = np.minimum(thresholds, _NONE // 2)
     if len(links) <= EXACT:
-        worst = _worst(_reach(links, need))
-        return Bounds(worst, worst)
-    most = min(_of_sweep(links, need), _of_singles(links, need))
-    return Bounds(min(most, _of_cuts(links) - int(need.max())), most)
+        exact_margin = _worst(_reach(links, thresholds))
+        return Bounds(exact_margin, exact_margin)
+    upper_bound = min(_of_sweep(links, thresholds), _of_singles(links, thresholds))
+    return Bounds(min(upper_bound, _of_cuts(links) - int(thresholds.max())), upper_bound)
 
 
 def joint_robustness(links: Links, r: int) -> int | None:
-    """Return the largest s <= n for which the graph is (r, s)-robust, 0 if it is not r-robust; None if n is too large.
+    """Return the largest s <= n for which the graph is (r, s)-robust, 0 if it is not r-robust, or None for large n.
 
     With f Byzantine ranks in all, each of which sends the same message to all neighbours, W-MSR reaches consensus if
     and only if the graph is (f + 1, f + 1)-robust.
@@ -86,59 +87,62 @@ def joint_robustness(links: Links, r: int) -> int | None:
         return None
     if n < 2:
         return n
-    count, size = np.zeros(1 << n, np.int16), np.zeros(1 << n, np.int16)
+    reached_counts, set_sizes = np.zeros(1 << n, np.int16), np.zeros(1 << n, np.int16)
     for rank in range(n):
-        _with(count, rank)[...] += _outsiders(links, rank) >= r
-        _with(size, rank)[...] += 1
-    count[count == size] = _NONE  # the definition exempts such a set
-    count[0] = _NONE
-    return min(n, int((count[1:-1] + _least_of_subsets(count)[-2:0:-1]).min()))
+        _with(reached_counts, rank)[...] += _outsiders(links, rank) >= r
+        _with(set_sizes, rank)[...] += 1
+    reached_counts[reached_counts == set_sizes] = _NONE  # The definition exempts such a set.
+    reached_counts[0] = _NONE
+    return min(n, int((reached_counts[1:-1] + _least_of_subsets(reached_counts)[-2:0:-1]).min()))
 
 
-def connectivity(links: Links, lost: int = 0) -> int | None:
-    """Return how few ranks disconnect the others, after the worst loss of ``lost`` ranks; None above 200 ranks.
+def connectivity(links: Links, lost_count: int = 0) -> int | None:
+    """Return the vertex connectivity after the worst loss of ``lost_count`` ranks, or None above 200 ranks.
 
-    The worst loss is of members of a smallest cut, so each rank reduces the number by one.
+    The worst loss takes members of a minimum cut, so each lost rank reduces the connectivity by one.
     """
     if len(links) > 200:
         return None
     if len(links) < 2:
         return 0
     if np.array_equal(links, links.T):
-        return max(int(nx.node_connectivity(nx.from_numpy_array(links))) - lost, 0)
-    return max(_directed_connectivity(links) - lost, 0)
+        return max(int(nx.node_connectivity(nx.from_numpy_array(links))) - lost_count, 0)
+    return max(_directed_connectivity(links) - lost_count, 0)
 
 
 def _directed_connectivity(links: Links) -> int:
-    """Return how few ranks, once lost, leave a rank that another one does not reach.
+    """Return the fewest ranks whose removal leaves a directed graph not strongly connected.
 
     networkx follows paths from one rank to the others and not back, and so finds a number that is too large. Among more
     ranks than the true number, one is in no smallest cut, and the paths from and to it give the number: Even, "An
     algorithm for determining whether the connectivity of a graph is at least k", SIAM J. Computing 4, 1975.
     """
     graph = nx.from_numpy_array(links.T, create_using=nx.DiGraph)
-    ways, fewest = build_auxiliary_node_connectivity(graph), len(links) - 1
-    residual, rank = build_residual_network(ways, "capacity"), 0
-    while rank <= fewest:
-        for other in range(len(links)):
-            for one, two in ((rank, other), (other, rank)):
-                if one != two and not graph.has_edge(one, two):
-                    paths = local_node_connectivity(graph, one, two, auxiliary=ways, residual=residual, cutoff=fewest)
-                    fewest = min(fewest, int(paths))
+    auxiliary_graph, min_cut_size = build_auxiliary_node_connectivity(graph), len(links) - 1
+    residual, rank = build_residual_network(auxiliary_graph, "capacity"), 0
+    while rank <= min_cut_size:
+        for partner in range(len(links)):
+            for source, target in ((rank, partner), (partner, rank)):
+                if source != target and not graph.has_edge(source, target):
+                    path_count = local_node_connectivity(
+                        graph, source, target, auxiliary=auxiliary_graph, residual=residual, cutoff=min_cut_size
+                    )
+                    min_cut_size = min(min_cut_size, int(path_count))
         rank += 1
-    return fewest
+    return min_cut_size
 
 
 def algebraic_connectivity(links: Links) -> float:
-    """Return mu_2, the second smallest eigenvalue of the undirected Laplacian with unit weights; 0 for one rank."""
+    """Return mu_2, the second smallest eigenvalue of the undirected Laplacian with unit weights, or 0 for one rank."""
     if len(links) < 2:
         return 0.0
-    return round(float(np.linalg.eigvalsh(_laplacian(links))[1]), 9) + 0.0  # so that a rounding error decides no bound
+    # The value is rounded so that floating-point noise does not decide a bound.
+    return round(float(np.linalg.eigvalsh(_laplacian(links))[1]), 9) + 0.0
 
 
 def _laplacian(links: Links) -> NDArray[np.float64]:
-    either = (links | links.T).astype(np.float64)
-    laplacian: NDArray[np.float64] = np.diag(either.sum(axis=1)) - either
+    undirected_links = (links | links.T).astype(np.float64)
+    laplacian: NDArray[np.float64] = np.diag(undirected_links.sum(axis=1)) - undirected_links
     return laplacian
 
 
@@ -151,35 +155,35 @@ def _outsiders(links: Links, rank: int) -> NDArray[np.uint8]:
     """Return the number of outsiders of ``rank`` in each set that contains it, in the shape of ``_with``."""
     n = len(links)
     sets = np.arange(1 << n, dtype=np.uint32).reshape(-1, 2, 1 << rank)[:, 1]
-    senders = np.uint32(sum(1 << int(other) for other in np.flatnonzero(links[rank])))
+    senders = np.uint32(sum(1 << int(source) for source in np.flatnonzero(links[rank])))
     count: NDArray[np.uint8] = np.bitwise_count(senders & ~sets)
     return count
 
 
-def _reach(links: Links, need: Counts) -> Reach:
-    """Return the largest margin of a member of each set; the empty set is excluded by a huge one."""
+def _reach(links: Links, thresholds: Counts) -> Reach:
+    """Return the largest margin of a member of each set. The empty set gets a huge margin, which excludes it."""
     n = len(links)
-    reach = np.full(1 << n, -_NONE, np.int16)
+    margins = np.full(1 << n, -_NONE, np.int16)
     for rank in range(n):
-        inside = _with(reach, rank)
-        np.maximum(inside, _outsiders(links, rank) - np.int16(need[rank]), out=inside)
-    reach[0] = _NONE
-    return reach
+        member_margins = _with(margins, rank)
+        np.maximum(member_margins, _outsiders(links, rank) - np.int16(thresholds[rank]), out=member_margins)
+    margins[0] = _NONE
+    return margins
 
 
-def _worst(reach: Reach) -> int:
-    """Return the minimum, over all sets and all subsets of their complements, of the larger of the two numbers."""
-    # the complement of set s has the index 2^n - 1 - s
-    return int(np.maximum(reach[1:-1], _least_of_subsets(reach)[-2:0:-1]).min())
+def _worst(margins: Reach) -> int:
+    """Return the minimum, over all pairs of disjoint sets, of the larger of their two ``margins``."""
+    # The complement of set s has the index 2^n - 1 - s.
+    return int(np.maximum(margins[1:-1], _least_of_subsets(margins)[-2:0:-1]).min())
 
 
 def _least_of_subsets(table: Reach) -> Reach:
-    """Return the least entry among the subsets of each set."""
-    least = table.copy()
+    """Return, for each set, the smallest entry of the table among its subsets."""
+    minima = table.copy()
     for rank in range(len(table).bit_length() - 1):
-        halves = least.reshape(-1, 2, 1 << rank)
+        halves = minima.reshape(-1, 2, 1 << rank)
         np.minimum(halves[:, 1], halves[:, 0], out=halves[:, 1])
-    return least
+    return minima
 
 
 def _of_cuts(links: Links) -> int:
@@ -192,24 +196,28 @@ def _of_cuts(links: Links) -> int:
     if np.array_equal(links, links.T):
         return ceil(algebraic_connectivity(links) * ((n + 1) // 2) / n - 1e-9)
     graph = nx.from_numpy_array(links.T, create_using=nx.DiGraph)
-    condensed = nx.condensation(graph)
-    return int(sum(degree == 0 for _, degree in condensed.in_degree()) == 1)
+    condensation = nx.condensation(graph)
+    return int(sum(degree == 0 for _, degree in condensation.in_degree()) == 1)
 
 
-def _of_sweep(links: Links, need: Counts) -> int:
-    """Return an upper bound on the margin: sort the ranks by the Fiedler vector, and cut the order at each place."""
+def _of_sweep(links: Links, thresholds: Counts) -> int:
+    """Return an upper bound on the margin, by sorting the ranks along the Fiedler vector and trying every cut."""
     order = np.argsort(np.linalg.eigh(_laplacian(links))[1][:, 1], kind="stable")
-    ordered, needed = links[np.ix_(order, order)], need[order, None]
-    before = np.cumsum(ordered, axis=1, dtype=np.int64)[:, :-1]  # [i, t] links of rank i among the first t + 1 ranks
-    after = ordered.sum(axis=1, keepdims=True) - before
-    first = np.arange(len(links))[:, None] <= np.arange(len(links) - 1)
-    reach = np.where(first, after - needed, -_NONE).max(axis=0), np.where(first, -_NONE, before - needed).max(axis=0)
-    return int(np.maximum(*reach).min())
+    sorted_links, sorted_thresholds = links[np.ix_(order, order)], thresholds[order, None]
+    # Entry (i, t) is the number of sources of rank i among the first t + 1 ranks.
+    prefix_counts = np.cumsum(sorted_links, axis=1, dtype=np.int64)[:, :-1]
+    suffix_counts = sorted_links.sum(axis=1, keepdims=True) - prefix_counts
+    is_in_prefix = np.arange(len(links))[:, None] <= np.arange(len(links) - 1)
+    margins = (
+        np.where(is_in_prefix, suffix_counts - sorted_thresholds, -_NONE).max(axis=0),
+        np.where(is_in_prefix, -_NONE, prefix_counts - sorted_thresholds).max(axis=0),
+    )
+    return int(np.maximum(*margins).min())
 
 
-def _of_singles(links: Links, need: Counts) -> int:
-    """Return an upper bound on the margin: the two ranks of the lowest in-degree, or one rank and all others."""
-    alone = links.sum(axis=1) - need
-    beside = links - need[:, None]
-    np.fill_diagonal(beside, -_NONE)
-    return int(min(np.sort(alone)[1], np.maximum(alone, beside.max(axis=0)).min()))
+def _of_singles(links: Links, thresholds: Counts) -> int:
+    """Return an upper bound on the margin, from pairs of single ranks and from one rank against all others."""
+    singleton_margins = links.sum(axis=1) - thresholds
+    complement_margins = links - thresholds[:, None]
+    np.fill_diagonal(complement_margins, -_NONE)
+    return int(min(np.sort(singleton_margins)[1], np.maximum(singleton_margins, complement_margins.max(axis=0)).min()))

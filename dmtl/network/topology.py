@@ -1,6 +1,7 @@
-"""A graph with its mixing weights, the view that each rank has of it, and its properties in numbers.
+"""A graph with its mixing weights, the view that each rank has of it, and its numerical properties.
 
-All of it is global knowledge, used before round 0 only. In a directed graph the link j -> i carries messages of j to i.
+All of this is global knowledge, which is used only before round 0. In a directed graph, the link j -> i carries
+messages from j to i.
 """
 
 from __future__ import annotations
@@ -76,14 +77,14 @@ class Topology:
     @property
     def node_links(self) -> dict[str, Any]:
         """The graph in the node-link format that networkx uses for JSON."""
-        given = self.given
-        if isinstance(given, Links):
-            nodes = [{"id": rank} for rank in range(given.size)]
-            edges = [{"source": source, "target": target} for source, target in given.pairs.tolist()]
-            return {"directed": given.directed, "multigraph": False, "graph": {}, "nodes": nodes, "edges": edges}
+        graph = self.given
+        if isinstance(graph, Links):
+            nodes = [{"id": rank} for rank in range(graph.size)]
+            edges = [{"source": source, "target": target} for source, target in graph.pairs.tolist()]
+            return {"directed": graph.directed, "multigraph": False, "graph": {}, "nodes": nodes, "edges": edges}
         from networkx import node_link_data
 
-        content: dict[str, Any] = node_link_data(given, edges="edges")
+        content: dict[str, Any] = node_link_data(graph, edges="edges")
         return content
 
     @property
@@ -178,33 +179,37 @@ class Topology:
         )
 
     def _shares(self, rank: int, targets: tuple[int, ...]) -> list[float]:
-        """Return (1 + k_out,) the column of ``rank`` if it sums to one, else equal shares: push-sum keeps its mass."""
+        """Return the weights (1 + k_out,) by which ``rank`` divides its mass between itself and its targets.
+
+        They are its column of the mixing matrix if that sums to one, and otherwise equal, so that push-sum conserves
+        mass.
+        """
         start = int(self._outgoing.start[rank])
         column = [float(self.mixing.own[rank]), *self._received[start : start + len(targets)].tolist()]
         return column if abs(fsum(column) - 1.0) < 1e-12 else [1.0 / len(column)] * len(column)
 
     @cached_property
     def _received(self) -> Vec:
-        """(m,) the weight of each link, ordered by source and then by target."""
+        """The weight of each link (m,), ordered by source and then by target."""
         return self.mixing.values[np.argsort(self.mixing.links.source, kind="stable")]
 
 
 def as_networkx(graph: Graph) -> nx.Graph | nx.DiGraph:
-    """Return a graph of networkx with the links of ``graph``, or ``graph`` itself if it is one."""
+    """Return a networkx graph with the links of ``graph``, or ``graph`` itself if it already is one."""
     return from_edges(graph.size, graph.pairs.tolist(), graph.directed) if isinstance(graph, Links) else graph
 
 
 def _make_mixing(graph: Graph, matrix: Matrix) -> Mixing:
-    """Return the weights in a matrix (n, n); raise ConfigError if they do not fit the graph."""
+    """Return the sparse form of a mixing matrix (n, n). Raise ConfigError if the matrix does not fit the graph."""
     links = links_of(graph)
     if matrix.shape != (links.size, links.size):
         raise ConfigError(f"the weights have shape {matrix.shape} for {links.size} ranks. Make them square.")
-    worst = float(np.abs(matrix.sum(axis=1) - 1.0).max())
-    if not worst < 1e-9:
-        raise ConfigError(f"a row of the weights misses 1 by {worst:.3g}. Divide each row by its sum.")
+    max_row_error = float(np.abs(matrix.sum(axis=1) - 1.0).max())
+    if not max_row_error < 1e-9:
+        raise ConfigError(f"a row of the weights misses 1 by {max_row_error:.3g}. Divide each row by its sum.")
     mixing = Mixing(links, matrix[links.target, links.source], matrix.diagonal().copy())
-    if len(stray := np.argwhere(matrix != mixing.dense())):
-        i, j = stray[0].tolist()
+    if len(unlinked_entries := np.argwhere(matrix != mixing.dense())):
+        i, j = unlinked_entries[0].tolist()
         raise ConfigError(f"rank {i} gives weight to rank {j}, but there is no link {j} -> {i}. Add it or put 0.")
     return mixing
 
@@ -223,46 +228,46 @@ def _freeze(values: Any) -> Matrix:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """Properties of a topology. Degrees are in-degrees, and self-loops are left out.
+    """The numerical properties of a topology. Degrees are in-degrees, and self-loops are left out.
 
-    Above ``spectrum.DENSE`` ranks the diameter is a lower bound, at least half of it if links go both ways. The three
-    numbers from the second eigenvalue are None there unless the weights are symmetric.
+    Above ``spectrum.DENSE`` ranks the diameter is a lower bound, which is at least half the true value if links go both
+    ways. The three numbers that come from the second eigenvalue are then None unless the weights are symmetric.
     """
 
     ranks: int
     edges: int
-    """links; in a directed graph each direction is one"""
+    """The number of links. In a directed graph, each direction counts."""
     least_degree: int
     greatest_degree: int
     mean_degree: float
     diameter: int | None
-    """longest shortest path in links; None where some pair of ranks has no path"""
+    """The number of links on the longest shortest path, or None if some pair of ranks has no path."""
     directed: bool
     bipartite_without_self_weight: bool
-    """bipartite and all self weights 0: plain averaging oscillates and does not converge"""
+    """Whether the graph is bipartite and all self weights are 0, so that plain averaging oscillates for ever."""
     doubly_stochastic: bool
-    """rows and columns of the weights sum to one"""
+    """Whether the rows and the columns of the weights sum to one."""
     second_eigenvalue: float | None
-    """second largest absolute eigenvalue of the weights: the factor by which disagreement shrinks in a round"""
+    """The second largest absolute eigenvalue of the weights. Disagreement shrinks by this factor in each round."""
     spectral_gap: float | None
-    """1 - second_eigenvalue"""
+    """One minus the second eigenvalue."""
     rounds_to_1e6: int | None
-    """rounds until disagreement has shrunk by a factor of 1e6; None: never"""
+    """The number of rounds until disagreement has shrunk by a factor of 1e6, or None if it never does."""
     algebraic_connectivity: float
-    """mu_2, the second smallest eigenvalue of the Laplacian with unit weights and undirected links; 0 for one rank"""
+    """The second smallest eigenvalue mu_2 of the undirected Laplacian with unit weights, or 0 for one rank."""
     vertex_connectivity: int | None
-    """fewest ranks whose removal disconnects the rest; n - 1 for a complete graph, None above 200 ranks"""
+    """The fewest ranks whose removal disconnects the rest. It is n - 1 for a complete graph, and None if n > 200."""
 
 
 def facts(topology: Topology) -> Facts:
-    """Return the properties of a topology."""
-    import networkx as nx  # here, because only the facts need it
+    """Return the degrees, diameter, spectral gap and other numerical properties of a topology."""
+    import networkx as nx  # It is imported late, because a run does not need it.
 
-    (links, values, own), n = topology.mixing, topology.size
-    plain = as_networkx(links)
-    columns = own + np.bincount(links.source, values, n)
-    either = linked(links.pairs, n, directed=False).pairs
-    second = _second_eigenvalue(topology)
+    (links, values, self_weights), n = topology.mixing, topology.size
+    unweighted_graph = as_networkx(links)
+    column_sums = self_weights + np.bincount(links.source, values, n)
+    undirected_pairs = linked(links.pairs, n, directed=False).pairs
+    second_eigenvalue = _second_eigenvalue(topology)
     return Facts(
         ranks=n,
         edges=len(links.pairs),
@@ -271,32 +276,36 @@ def facts(topology: Topology) -> Facts:
         mean_degree=float(links.degree.mean()),
         diameter=_diameter(links),
         directed=links.directed,
-        bipartite_without_self_weight=not own.any() and bool(nx.is_bipartite(plain)),
-        doubly_stochastic=bool(np.allclose(columns, 1.0, rtol=0.0, atol=1e-12)),
-        second_eigenvalue=second,
-        spectral_gap=None if second is None else 1.0 - second,
-        rounds_to_1e6=None if second is None else _rounds(second),
-        algebraic_connectivity=Laplacian(n, either, np.ones(len(either))).ends[0],
-        vertex_connectivity=int(nx.node_connectivity(plain)) if n <= 200 else None,
+        bipartite_without_self_weight=not self_weights.any() and bool(nx.is_bipartite(unweighted_graph)),
+        doubly_stochastic=bool(np.allclose(column_sums, 1.0, rtol=0.0, atol=1e-12)),
+        second_eigenvalue=second_eigenvalue,
+        spectral_gap=None if second_eigenvalue is None else 1.0 - second_eigenvalue,
+        rounds_to_1e6=None if second_eigenvalue is None else _rounds(second_eigenvalue),
+        algebraic_connectivity=Laplacian(n, undirected_pairs, np.ones(len(undirected_pairs))).ends[0],
+        vertex_connectivity=int(nx.node_connectivity(unweighted_graph)) if n <= 200 else None,
     )
 
 
 def _diameter(links: Links) -> int | None:
-    """Return the longest shortest path; on a large graph the longest to the rank that is farthest from rank 0."""
-    from scipy.sparse import csr_array  # here, because only the facts need it
+    """Return the length of the longest shortest path, or None if some rank cannot reach another.
+
+    For a large graph, the result is a lower bound, from the paths of rank 0 and of the rank farthest from it.
+    """
+    from scipy.sparse import csr_array  # It is imported late, because a run does not need it.
     from scipy.sparse.csgraph import shortest_path
 
     graph = csr_array((np.ones(len(links.source)), links.source, links.start), (links.size, links.size))
     if links.size <= DENSE:
-        longest = shortest_path(graph, "D", unweighted=True).max()
+        max_distance = shortest_path(graph, "D", unweighted=True).max()
     else:
-        first = shortest_path(graph.T, "D", unweighted=True, indices=0)
-        back = shortest_path(graph, "D", unweighted=True, indices=[0, int(first.argmax())])
-        longest = max(first.max(), back.max())
-    return int(longest) if np.isfinite(longest) else None
+        distances_from_zero = shortest_path(graph.T, "D", unweighted=True, indices=0)
+        return_distances = shortest_path(graph, "D", unweighted=True, indices=[0, int(distances_from_zero.argmax())])
+        max_distance = max(distances_from_zero.max(), return_distances.max())
+    return int(max_distance) if np.isfinite(max_distance) else None
 
 
 def _second_eigenvalue(topology: Topology) -> float | None:
+    """Return the second largest absolute eigenvalue of the weights, or None for a large asymmetric matrix."""
     mixing = topology.mixing
     if topology.size <= DENSE:
         values = np.linalg.eigvalsh(topology.matrix) if mixing.symmetric else np.linalg.eigvals(topology.matrix)
@@ -306,7 +315,8 @@ def _second_eigenvalue(topology: Topology) -> float | None:
     return max(map(abs, mixing.extremes()))
 
 
-def _rounds(second: float) -> int | None:
-    if second < 1e-12:
+def _rounds(second_eigenvalue: float) -> int | None:
+    """Return the number of rounds until disagreement has shrunk by a factor of 1e6, or None if it never does."""
+    if second_eigenvalue < 1e-12:
         return 1
-    return ceil(log(1e-6) / log(second)) if second < 1.0 - 1e-12 else None
+    return ceil(log(1e-6) / log(second_eigenvalue)) if second_eigenvalue < 1.0 - 1e-12 else None

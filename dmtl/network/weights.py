@@ -1,12 +1,13 @@
-"""Mixing weights of a graph: entry (i, j) is the weight that rank i gives to rank j.
+"""The mixing weights of a graph, where entry (i, j) is the weight that rank i gives to rank j.
 
 Theory of operation
 -------------------
 A rule computes one number for each link, so weights take memory in proportion to the links, not to the square of the
-ranks. Each self weight is what its row lacks. Called as a function, a rule returns the whole matrix, which suits small
-graphs; ``rule.on(graph)`` returns the ``Mixing`` that a run uses.
+ranks. Each self weight is one minus the other weights of its row. Called as a function, a rule returns the whole
+matrix, which suits small graphs; ``rule.on(graph)`` returns the ``Mixing`` that a run uses.
 
-The "weight" attribute of a link does not enter them: it couples two tasks and goes to ``View.couplings``.
+The "weight" attribute of a link does not affect the mixing weights. It couples two tasks and goes to
+``View.couplings``.
 """
 
 from __future__ import annotations
@@ -48,121 +49,131 @@ __all__ = [
 Matrix = NDArray[np.float64]
 Ranks = NDArray[np.int64]
 Graph: TypeAlias = Union["nx.Graph", "nx.DiGraph", "Links"]
-"""a graph of networkx, or its links alone, where neither nodes nor links have attributes"""
+"""A networkx graph, or only its links if neither nodes nor links have attributes."""
 
 
 class Links(NamedTuple):
-    """The links of a graph, ordered by target and then by source; self-loops are left out."""
+    """The links of a graph in compressed sparse rows, ordered by target and then by source, without self-loops."""
 
     start: Ranks
-    """(n + 1,) the links to rank i are ``start[i]`` .. ``start[i + 1] - 1``"""
+    """The row offsets (n + 1,). The links to rank i have the indices ``start[i]`` .. ``start[i + 1] - 1``."""
     source: Ranks
-    """(m,)"""
+    """The sending rank (m,) of each link."""
     directed: bool
 
     @property
     def size(self) -> int:
-        """Number of ranks."""
+        """The number of ranks."""
         return len(self.start) - 1
 
     @property
     def degree(self) -> Ranks:
-        """(n,) number of ranks from which each one receives."""
+        """The in-degree (n,) of each rank, which is the number of ranks from which it receives."""
         return np.diff(self.start)
 
     @property
     def target(self) -> Ranks:
-        """(m,) the rank at the other end of each link."""
+        """The receiving rank (m,) of each link."""
         return np.repeat(np.arange(self.size), self.degree)
 
     @property
     def pairs(self) -> Ranks:
-        """(m, 2) source and target of each link; (s, t) with s < t, ascending, where the graph is undirected."""
+        """The source and the target of each link (m, 2).
+
+        In an undirected graph, each link appears once as (s, t) with s < t, in ascending order.
+        """
         if self.directed:
             return np.stack((self.source, self.target), axis=1)
         target = self.target
         return np.stack((target, self.source), axis=1)[target < self.source]
 
     def sources_of(self, rank: int) -> list[int]:
-        """Return the ranks from which one rank receives."""
+        """Return the ranks from which ``rank`` receives."""
         sources: list[int] = self.source[self.start[rank] : self.start[rank + 1]].tolist()
         return sources
 
     def reversed(self) -> Links:
-        """Return the links in the other direction; the same if each goes both ways."""
+        """Return the links with their directions reversed, or this object if the graph is undirected."""
         return _order_links(self.source, self.target, self.size, True) if self.directed else self
 
 
 class Mixing(NamedTuple):
-    """Mixing weights, link by link."""
+    """A sparse mixing matrix, with one weight for each link and a self weight for each rank."""
 
     links: Links
     values: Vec
-    """(m,) weight of each link"""
+    """The weight (m,) that the target of each link gives to its source."""
     own: Vec
-    """(n,) self weight of each rank"""
+    """The self weight (n,) of each rank."""
 
     @property
     def symmetric(self) -> bool:
         """Whether the two ends of every link give each other the same weight."""
-        links, back = self.links, np.lexsort((self.links.target, self.links.source))
-        pairs = (links.source, links.target[back]), (links.target, links.source[back]), (self.values, self.values[back])
+        links, reverse_order = self.links, np.lexsort((self.links.target, self.links.source))
+        pairs = (
+            (links.source, links.target[reverse_order]),
+            (links.target, links.source[reverse_order]),
+            (self.values, self.values[reverse_order]),
+        )
         return all(np.array_equal(*pair) for pair in pairs)
 
     def extremes(self) -> tuple[float, float]:
-        """Return the lowest and the highest eigenvalue besides 1, with the mean weight of both directions."""
-        second, largest = self.laplacian(np.ones(self.links.size, np.bool_)).ends
-        return 1.0 - largest, 1.0 - second
+        """Return the lowest and the highest eigenvalue other than 1, for the symmetric part of the link weights."""
+        lambda_2, lambda_n = self.laplacian(np.ones(self.links.size, np.bool_)).ends
+        return 1.0 - lambda_n, 1.0 - lambda_2
 
     def row(self, rank: int) -> Vec:
-        """Return (1 + k,) the weights that a rank gives, to itself first and then to its sources."""
+        """Return the weights (1 + k,) that a rank gives to itself and then to its k sources."""
         start, end = self.links.start[rank : rank + 2]
         weights: Vec = np.concatenate((self.own[rank : rank + 1], self.values[start:end]))
         return weights
 
     def given(self, rank: int, others: Sequence[int]) -> Vec:
-        """Return (m,) the weights that a rank gives to m ``others``; 0 where it has no link."""
+        """Return the weight that ``rank`` gives to each of the ranks ``others``, which is 0 without a link."""
         start, end = self.links.start[rank : rank + 2]
         weights = dict(zip([rank, *self.links.source[start:end].tolist()], self.row(rank).tolist(), strict=True))
-        return np.array([weights.get(other, 0.0) for other in others])
+        return np.array([weights.get(source, 0.0) for source in others])
 
     def laplacian(self, among: Mask) -> Laplacian:
-        """Return the Laplacian of the ranks ``among`` (n,), numbered anew, with the mean weight of both directions."""
+        """Return the Laplacian of the subgraph on the ranks that the mask ``among`` (n,) selects.
+
+        These ranks are renumbered from 0, and each link has the mean of its weights in both directions.
+        """
         ends = np.stack((self.links.source, self.links.target), axis=1)
-        kept = among[ends].all(axis=1)
-        return Laplacian(int(among.sum()), (np.cumsum(among) - 1)[ends[kept]], self.values[kept] / 2)
+        is_inside = among[ends].all(axis=1)
+        return Laplacian(int(among.sum()), (np.cumsum(among) - 1)[ends[is_inside]], self.values[is_inside] / 2)
 
     def dense(self) -> Matrix:
-        """Return (n, n) the whole matrix."""
+        """Return the weights as a dense matrix (n, n)."""
         matrix: Matrix = np.diag(self.own)
         matrix[self.links.target, self.links.source] = self.values
         return matrix
 
 
 class Rule:
-    """A rule for mixing weights: a function of the links that returns a weight for each."""
+    """A rule for mixing weights, which wraps a function that returns a weight for each link."""
 
     def __init__(self, weigh: Callable[[Links], Vec]) -> None:
         self._weigh = weigh
         update_wrapper(self, weigh)
 
     def __call__(self, graph: Graph) -> Matrix:
-        """Return (n, n) the weights of all ranks."""
+        """Return the dense mixing matrix (n, n) of a graph."""
         return self.on(graph).dense()
 
     def on(self, graph: Graph) -> Mixing:
-        """Return the weights of a graph."""
+        """Return the sparse mixing weights of a graph, with self weights that make each row sum to one."""
         links = links_of(graph)
         values = self._weigh(links)
         # fsum rounds once, which leaves the exact sum of a row nearest to 1.
-        ends = zip(links.start[:-1].tolist(), links.start[1:].tolist(), strict=True)
-        negative = (-values).tolist()
-        own = [fsum([1.0, *negative[start:end]]) for start, end in ends]
-        return Mixing(links, values, np.array(own))
+        row_bounds = zip(links.start[:-1].tolist(), links.start[1:].tolist(), strict=True)
+        negated_weights = (-values).tolist()
+        self_weights = [fsum([1.0, *negated_weights[start:end]]) for start, end in row_bounds]
+        return Mixing(links, values, np.array(self_weights))
 
 
 def links_of(graph: Graph) -> Links:
-    """Return the links of a graph; raise ConfigError unless its nodes are 0 .. n-1."""
+    """Return the links of a graph. Raise ConfigError unless its nodes are 0 .. n-1."""
     if isinstance(graph, Links):
         return graph
     n = len(graph)
@@ -175,7 +186,7 @@ def links_of(graph: Graph) -> Links:
 
 
 def linked(pairs: Ranks, n: int, directed: bool) -> Links:
-    """Return the links among n ranks from (m, 2) their ends, source first; self-loops are left out."""
+    """Return the links among n ranks from ``pairs`` (m, 2) of source and target. Self-loops are left out."""
     source, target = pairs[pairs[:, 0] != pairs[:, 1]].T
     if not directed:
         source, target = np.concatenate((source, target)), np.concatenate((target, source))
@@ -183,44 +194,45 @@ def linked(pairs: Ranks, n: int, directed: bool) -> Links:
 
 
 def _order_links(target: Ranks, source: Ranks, n: int, directed: bool) -> Links:
-    """Return links by target and then by source, each once."""
-    each = distinct(target * n + source)
-    start = np.concatenate(([0], np.cumsum(np.bincount(each // n, minlength=n))))
-    return Links(start.astype(np.int64), each % n, directed)
+    """Return the links sorted by target and then by source, without repeats."""
+    link_keys = distinct(target * n + source)
+    start = np.concatenate(([0], np.cumsum(np.bincount(link_keys // n, minlength=n))))
+    return Links(start.astype(np.int64), link_keys % n, directed)
 
 
 def eccentricity(links: Links, ranks: Iterable[int]) -> int:
-    """Return the rounds until a message of every rank has reached each of ``ranks``, in a connected graph.
+    """Return the number of rounds until a message from every rank has reached each of ``ranks``.
 
-    Of all ranks it is the diameter. Loading networkx would take a rank longer than this.
+    The graph must be connected. If ``ranks`` are all its ranks, the result is the diameter. This search takes less time
+    than loading networkx would.
     """
     sources = [part.tolist() for part in np.split(links.source, links.start[1:-1])]
-    longest = 0
+    max_rounds = 0
     for rank in ranks:
-        known, new, rounds = {rank}, {rank}, 0
-        while new := {source for one in new for source in sources[one]} - known:
-            known |= new
+        reached_ranks, frontier, rounds = {rank}, {rank}, 0
+        while frontier := {source for receiver in frontier for source in sources[receiver]} - reached_ranks:
+            reached_ranks |= frontier
             rounds += 1
-        longest = max(longest, rounds)
-    return longest
+        max_rounds = max(max_rounds, rounds)
+    return max_rounds
 
 
 def couplings_of(graph: Graph, pairs: Sequence[Sequence[int]]) -> list[float]:
-    """Return the graph's own weights of some links, 1 where it has none."""
+    """Return the attribute "weight" of each link in ``pairs``, or 1 for a link without it."""
     if isinstance(graph, Links):
         return [1.0] * len(pairs)
     return [graph.edges[source, target].get("weight", 1.0) for source, target in pairs]
 
 
 def as_text(graph: Graph) -> str:
-    """Return all links with their attributes, the same for the same graph."""
+    """Return a canonical text of all links and their attributes, which is the same for equal graphs."""
     if isinstance(graph, Links):
         return repr(sorted(f"({source}, {target}, {{}})" for source, target in graph.pairs.tolist()))
     return repr(sorted(map(repr, graph.edges(data=True))))
 
 
 def adjacency(graph: Graph) -> NDArray[np.bool_]:
-    """Return (n, n) whether rank i receives messages of rank j; self-loops are left out."""
+    """Return a matrix (n, n) whose entry (i, j) says whether rank i receives from rank j, without self-loops."""
     links = links_of(graph)
     matrix = np.zeros((links.size, links.size), dtype=np.bool_)
     matrix[links.target, links.source] = True
@@ -265,7 +277,7 @@ def laplacian(links: Links) -> Vec:
     """Best constant weights: W = I - eps L with eps = 2 / (mu_2 + mu_n), L the Laplacian.
 
     mu_2 and mu_n are its smallest non-zero and its largest eigenvalue. Doubly stochastic; of all W = I - eps L this one
-    reaches consensus fastest. Undirected graphs only. Of thousands of ranks bounds replace both eigenvalues.
+    reaches consensus fastest. Undirected graphs only. For thousands of ranks, bounds replace both eigenvalues.
     Differences from the paper: eps is at most (1 - 1/n) / D, D being the largest degree, so that every self weight is
     at least 1/n. Without this cap a star has a negative self weight and an even ring has zeros. Complete graphs are not
     affected.
@@ -275,21 +287,21 @@ def laplacian(links: Links) -> Vec:
     if not degree.any():
         return np.zeros(0)
     spectrum = Laplacian(n, links.pairs, np.ones(len(links.source) // 2))
-    # Rounded, because eigenvalues differ in their last bits from machine to machine and ranks must agree.
-    best = round(2.0 / sum(spectrum.bounds if spectrum.values is None else spectrum.ends), 12)
-    return np.full(len(links.source), min(best, (1.0 - 1.0 / n) / float(degree.max())))
+    # The weight is rounded, because eigenvalues differ in their last bits from machine to machine and ranks must agree.
+    best_weight = round(2.0 / sum(spectrum.bounds if spectrum.values is None else spectrum.ends), 12)
+    return np.full(len(links.source), min(best_weight, (1.0 - 1.0 / n) / float(degree.max())))
 
 
 def suited(name: str, graph: Graph) -> str:
-    """Return the name of the weights; for 'auto' it is 'metropolis', or 'uniform' where links have a direction."""
+    """Return the name of the rule for weights. 'auto' becomes 'metropolis', or 'uniform' for a directed graph."""
     if name != "auto":
         return name
-    directed = graph.directed if isinstance(graph, Links) else graph.is_directed()
-    return "uniform" if directed else "metropolis"
+    is_directed = graph.directed if isinstance(graph, Links) else graph.is_directed()
+    return "uniform" if is_directed else "metropolis"
 
 
 def _check_undirected(links: Links, name: str) -> Links:
-    """Return the links of an undirected graph; raise ConfigError for a directed one."""
+    """Return ``links``. Raise ConfigError if they are directed, which the weights ``name`` do not support."""
     if links.directed:
         raise ConfigError(f"the weights '{name}' need an undirected graph, got a directed one. Use 'uniform'.")
     return links

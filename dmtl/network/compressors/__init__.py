@@ -1,4 +1,4 @@
-"""Compressors of messages: fewer bytes for each vector."""
+"""Compressors, which reduce the number of bytes that each vector of a message takes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ COMPONENTS = {
         "top-k": "top_k:TopK",
     },
 }
-"""kind -> command-line name -> module:class"""
+"""The import path ``module:class`` of each component, by its kind and then by its name on the command line."""
 
 if TYPE_CHECKING:
     from dmtl.network.compressors.quantise import Quantise as Quantise

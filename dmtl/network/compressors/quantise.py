@@ -21,12 +21,11 @@ class Quantise(Compressor):
 
     C(v) = (m / L) round(L v / m) with L = 2^(bits - 1) - 1; with one bit C(v) = mean |v| sign(v). With feedback v is
     the difference from what was sent before. A long vector is divided into buckets with an m each: the layers of a
-    network differ much in size. Rounding to nearest moves no number further than to 0 and leaves the largest as it is,
-    so |C(v) - v|^2 <= (1 - 1 / d) |v|^2 with d numbers in a bucket; with many bits the error is at most
-    d / (4 L^2) |v|^2.
-    Differences from the paper: rounding to nearest in place of at random, which makes C a contraction for every vector;
-    the default gamma, 1, with which averaging was stable in a study on rings and complete graphs, also where numbers
-    differ much in size; 0.2 with three levels, which is stable for long vectors too, and 0.5 with two.
+    neural network differ much in size. Rounding to nearest moves no number further than to 0 and leaves the largest as
+    it is, so |C(v) - v|^2 <= (1 - 1 / d) |v|^2 with d numbers in a bucket; with many bits the error is at most d / (4
+    L^2) |v|^2. Differences from the paper: rounding to nearest in place of at random, which makes C a contraction for
+    every vector; the default gamma, 1, with which averaging was stable in a study on rings and complete graphs, also
+    where numbers differ much in size; 0.2 with three levels, which is stable for long vectors too, and 0.5 with two.
 
     Message: ``bits`` bits a number, and m of each bucket.
     Alistarh, Grubic, Li, Tomioka and Vojnovic, "QSGD: Communication-efficient SGD via gradient quantization and
@@ -42,7 +41,7 @@ class Quantise(Compressor):
     gamma: float | None = None
     """step towards the average, for consensus methods; left out: 1, with 2 bits 0.2, with one 0.5"""
     bucket: int = 512
-    """numbers that have an m in common, at least 1"""
+    """numbers that share one scale m, at least 1"""
 
     def __post_init__(self) -> None:
         if not 1 <= self.bits <= 16:
@@ -63,7 +62,10 @@ class Quantise(Compressor):
         return -(-d * self.bits // 8) + len(self._starts(d)) * np.dtype(dtype).itemsize
 
     def pack(self, vectors: Mat, rng: np.random.Generator | None = None) -> Raw:
-        """Return (f, size) the levels and then each m, which is not finite if a number of its bucket was not."""
+        """Return the bytes (f, size) of the levels, followed by the scale m of each bucket.
+
+        A scale is not finite if a number in its bucket is not finite.
+        """
         d = vectors.shape[1]
         starts = self._starts(d)
         if self.bits == 1:
@@ -71,44 +73,44 @@ class Quantise(Compressor):
             levels = vectors > 0
         else:
             scale = np.maximum.reduceat(np.abs(vectors), starts, axis=1)
-            safe = np.where((scale > 0) & np.isfinite(scale), scale, 1).astype(vectors.dtype)
+            divisor = np.where((scale > 0) & np.isfinite(scale), scale, 1).astype(vectors.dtype)
             with np.errstate(invalid="ignore"):
-                levels = np.rint(vectors / self._spread(safe, d) * self._levels) + self._levels
+                levels = np.rint(vectors / self._spread(divisor, d) * self._levels) + self._levels
         codes = np.where(self._spread(np.isfinite(scale), d), levels, 0).astype(np.uint16)
         return np.concatenate((_pack(codes, self.bits), as_bytes(scale.astype(vectors.dtype))), axis=1)
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
-        cut = -(-d * self.bits // 8)
-        scale = from_bytes(raw[:, cut:], dtype)
-        codes = _unpack(raw[:, :cut], self.bits, d).astype(dtype)
-        with np.errstate(over="ignore", invalid="ignore"):  # m of a malicious message may be anything
+        code_bytes = -(-d * self.bits // 8)
+        scale = from_bytes(raw[:, code_bytes:], dtype)
+        codes = _unpack(raw[:, :code_bytes], self.bits, d).astype(dtype)
+        with np.errstate(over="ignore", invalid="ignore"):  # A malicious message may have any scale.
             levels = 2 * codes - 1 if self.bits == 1 else (codes - self._levels) / self._levels
             vectors: Mat = levels * self._spread(scale, d)
         return vectors
 
     def _starts(self, d: int) -> NDArray[np.int64]:
-        """Return the place of each bucket."""
+        """Return the index of the first coordinate of each bucket."""
         return np.arange(0, d, self.bucket)
 
-    def _spread(self, each: NDArray[Any], d: int) -> NDArray[Any]:
-        """Return (f, d) the values of the buckets of each vector, given (f, buckets)."""
-        return each if each.shape[1] == 1 else np.repeat(each, self.bucket, axis=1)[:, :d]
+    def _spread(self, bucket_values: NDArray[Any], d: int) -> NDArray[Any]:
+        """Return the value of each bucket (f, buckets) for each coordinate, in a shape that broadcasts to (f, d)."""
+        return bucket_values if bucket_values.shape[1] == 1 else np.repeat(bucket_values, self.bucket, axis=1)[:, :d]
 
     @property
     def _levels(self) -> int:
-        """L."""
+        """The number L = 2^(bits - 1) - 1 of levels above zero."""
         return (1 << (self.bits - 1)) - 1
 
 
 def _pack(codes: NDArray[np.uint16], bits: int) -> Raw:
-    """Return (f, b) the lowest ``bits`` of each of ``codes`` (f, d), one after the other."""
+    """Return the bytes (f, b) that hold the lowest ``bits`` bits of each of ``codes`` (f, d), without gaps."""
     raw = codes.astype(">u2").view(np.uint8).reshape(*codes.shape, 2)
-    planes = np.unpackbits(raw if bits > 8 else raw[:, :, 1:], axis=2)
-    return np.packbits(planes[:, :, -bits:].reshape(len(codes), -1), axis=1)
+    code_bits = np.unpackbits(raw if bits > 8 else raw[:, :, 1:], axis=2)
+    return np.packbits(code_bits[:, :, -bits:].reshape(len(codes), -1), axis=1)
 
 
 def _unpack(raw: Raw, bits: int, d: int) -> NDArray[np.uint16]:
-    """Return (f, d) the codes in ``raw``."""
-    planes = np.zeros((len(raw), d, 16), np.uint8)
-    planes[:, :, 16 - bits :] = np.unpackbits(raw, axis=1, count=d * bits).reshape(len(raw), d, bits)
-    return np.packbits(planes, axis=2).view(">u2")[:, :, 0].astype(np.uint16)
+    """Return the codes (f, d), of ``bits`` bits each, that are packed in ``raw``."""
+    code_bits = np.zeros((len(raw), d, 16), np.uint8)
+    code_bits[:, :, 16 - bits :] = np.unpackbits(raw, axis=1, count=d * bits).reshape(len(raw), d, bits)
+    return np.packbits(code_bits, axis=2).view(">u2")[:, :, 0].astype(np.uint16)

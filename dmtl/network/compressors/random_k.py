@@ -1,4 +1,4 @@
-"""Random coordinates, the same on both ends of an edge."""
+"""Sparsification to random coordinates, which both ends of a link draw alike."""
 
 from __future__ import annotations
 
@@ -55,13 +55,13 @@ class RandomK(Compressor):
         return encode(np.take_along_axis(vectors, self._coordinates(vectors.shape[1], rng), axis=1), self.values)
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
-        """Return (f, d) the coordinates sent, 0 elsewhere."""
+        """Return vectors (f, d) that have the transmitted coordinates, and zeros elsewhere."""
         vectors = np.zeros((len(raw), d), dtype)
         np.put_along_axis(vectors, self._coordinates(d, rng), decode(raw, self.values, dtype), axis=1)
         return vectors
 
     def _coordinates(self, d: int, rng: np.random.Generator | None) -> NDArray[np.intp]:
-        """Return the coordinates (1, k) of all vectors, or (f, k) if each vector has its own stream."""
-        assert rng is not None  # the channel passes one where ``draws`` is set
-        chosen = rng.choice(d, number_kept(self.share, d), replace=False, shuffle=False)
-        return np.sort(rows_of(chosen, 1)).astype(np.intp)
+        """Draw the coordinates to send, with shape (1, k), or (f, k) if each vector has its own random stream."""
+        assert rng is not None  # The channel passes a generator because ``draws`` is set.
+        coordinates = rng.choice(d, number_kept(self.share, d), replace=False, shuffle=False)
+        return np.sort(rows_of(coordinates, 1)).astype(np.intp)

@@ -1,4 +1,4 @@
-"""The largest coordinates in two bits each."""
+"""Sparsification to the largest coordinates, each of which is quantised to two bits."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from dmtl.network.compressors._numbers import Raw, as_bytes, check_gamma, check_
 __all__ = ["SparseLoCo"]
 
 CHUNK = 4096
-"""most coordinates among which the largest are chosen, so that an index has 12 bits at most"""
+"""The maximum length of a chunk, within which the largest coordinates are chosen. An index thus fits in 12 bits."""
 _SIZE = np.dtype(np.float32)
 Bits = NDArray[np.uint8]
-"""(f, b) ones and zeros"""
+"""An array (f, b) of ones and zeros."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +29,7 @@ class SparseLoCo(Compressor):
     in both groups. The groups are those that leave the smallest error. v is the difference from what was sent before:
     the rest is sent later. C is a projection, and the largest number alone could be a group: so
     |C(v) - v|^2 = |v|^2 - |C(v)|^2 <= (1 - 1 / d) |v|^2.
-    Made for ``fedavg-gossip`` and loops of one's own, whose ranks take many steps between two messages.
+    Made for ``fedavg-gossip`` and custom training loops, whose ranks take many steps between two messages.
     Differences from the paper: gossip in place of an all-reduce; ranks send models, and both ends of an edge add up the
     differences (CHOCO), which is the paper's error feedback without decay; the two sizes, where the paper has four
     levels by mean and standard deviation; a mask replaces the indices where it is shorter.
@@ -40,9 +40,9 @@ class SparseLoCo(Compressor):
     """
 
     share: float = 0.1
-    """part of the numbers that are sent, in (0, 1]; the paper, for large networks: 0.01 to 0.03"""
+    """part of the numbers that are sent, in (0, 1]; the paper, for large neural networks: 0.01 to 0.03"""
     gamma: float | None = None
-    """step towards the average, for consensus methods; left out: min(1, 1.5 share), as of ``top-k``"""
+    """step towards the average, for consensus methods; left out: min(1, 1.5 share), as for ``top-k``"""
 
     feedback: ClassVar[bool] = True
 
@@ -55,63 +55,78 @@ class SparseLoCo(Compressor):
         return min(1.0, 1.5 * self.share) if self.gamma is None else self.gamma
 
     def size(self, d: int, dtype: DTypeLike) -> int:
-        chunks, length = _chunks(d)
+        chunk_count, length = _chunks(d)
         k = number_kept(self.share, length)
-        return -(-chunks * (_index_bits(k, length) + 2 * k) // 8) + 2 * _SIZE.itemsize
+        return -(-chunk_count * (_index_bits(k, length) + 2 * k) // 8) + 2 * _SIZE.itemsize
 
     def pack(self, vectors: Mat, rng: np.random.Generator | None = None) -> Raw:
-        """Return (f, size) the indices, the signs, which numbers are large, and the two sizes."""
-        (f, d), (chunks, length) = vectors.shape, _chunks(vectors.shape[1])
+        """Return the bytes (f, size) of the indices, the signs, the mask of large numbers, and the two magnitudes."""
+        (f, d), (chunk_count, length) = vectors.shape, _chunks(vectors.shape[1])
         k = number_kept(self.share, length)
-        chunk = np.pad(vectors, ((0, 0), (0, chunks * length - d))).reshape(-1, length)
-        indices = np.argpartition(np.abs(chunk), length - k, axis=1)[:, length - k :]
+        chunk_rows = np.pad(vectors, ((0, 0), (0, chunk_count * length - d))).reshape(-1, length)
+        indices = np.argpartition(np.abs(chunk_rows), length - k, axis=1)[:, length - k :]
         indices.sort(axis=1)
-        values = np.take_along_axis(chunk, indices, axis=1).reshape(f, -1)
-        sizes, large = _two_sizes(np.abs(values).astype(np.float64))
-        bits = np.concatenate((_to_bits(indices, length).reshape(f, -1), values > 0, large), axis=1, dtype=np.uint8)
-        with np.errstate(over="ignore"):  # what overflows is infinity, which the receiver rejects
-            return np.concatenate((np.packbits(bits, axis=1), as_bytes(sizes.astype(_SIZE))), axis=1)
+        values = np.take_along_axis(chunk_rows, indices, axis=1).reshape(f, -1)
+        magnitudes, is_large = _two_sizes(np.abs(values).astype(np.float64))
+        bits = np.concatenate((_to_bits(indices, length).reshape(f, -1), values > 0, is_large), axis=1, dtype=np.uint8)
+        with np.errstate(over="ignore"):  # An overflow gives infinity, which the receiver rejects.
+            return np.concatenate((np.packbits(bits, axis=1), as_bytes(magnitudes.astype(_SIZE))), axis=1)
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
-        """Return (f, d) the coordinates sent, 0 elsewhere."""
-        (chunks, length), cut = _chunks(d), raw.shape[1] - 2 * _SIZE.itemsize
+        """Return vectors (f, d) that have the transmitted coordinates, and zeros elsewhere."""
+        (chunk_count, length), code_bytes = _chunks(d), raw.shape[1] - 2 * _SIZE.itemsize
         k = number_kept(self.share, length)
-        bits, number, start = np.unpackbits(raw[:, :cut], axis=1), chunks * k, chunks * _index_bits(k, length)
-        positive, large = bits[:, start : start + number], bits[:, start + number : start + 2 * number]
-        with np.errstate(invalid="ignore"):  # a malicious NaN may be a signalling one
-            sizes = from_bytes(raw[:, cut:], _SIZE).astype(dtype)
-            values = np.where(large, sizes[:, 1:], sizes[:, :1]) * np.where(positive, 1, -1).astype(dtype)
-        vectors = np.zeros((len(raw) * chunks, length), dtype)
-        indices = _from_bits(bits[:, :start].reshape(len(vectors), -1), k, length)
+        bits, value_count, signs_start = (
+            np.unpackbits(raw[:, :code_bytes], axis=1),
+            chunk_count * k,
+            chunk_count * _index_bits(k, length),
+        )
+        is_positive, is_large = (
+            bits[:, signs_start : signs_start + value_count],
+            bits[:, signs_start + value_count : signs_start + 2 * value_count],
+        )
+        with np.errstate(invalid="ignore"):  # A malicious NaN may be a signalling one.
+            magnitudes = from_bytes(raw[:, code_bytes:], _SIZE).astype(dtype)
+            values = np.where(is_large, magnitudes[:, 1:], magnitudes[:, :1]) * np.where(is_positive, 1, -1).astype(
+                dtype
+            )
+        vectors = np.zeros((len(raw) * chunk_count, length), dtype)
+        indices = _from_bits(bits[:, :signs_start].reshape(len(vectors), -1), k, length)
         np.put_along_axis(vectors, indices, values.reshape(-1, k), axis=1)
         return vectors.reshape(len(raw), -1)[:, :d]
 
 
 def _chunks(d: int) -> tuple[int, int]:
-    """Return into how many chunks of which length d coordinates are cut; the last one may have a few less."""
-    chunks = -(-d // CHUNK)
-    return chunks, -(-d // chunks)
+    """Return the number and the length of the chunks for d coordinates. The last chunk may be a little shorter."""
+    chunk_count = -(-d // CHUNK)
+    return chunk_count, -(-d // chunk_count)
 
 
 def _two_sizes(values: Mat) -> tuple[Mat, Mask]:
-    """Return (f, 2) the means of the small and of the large ones of ``values`` (f, k), and (f, k) which are large."""
-    k, ordered = values.shape[1], np.sort(values, axis=1)[:, ::-1]
-    with np.errstate(all="ignore"):  # a vector that is not finite stays so
-        total, count = np.cumsum(ordered / ordered[:, :1], axis=1), np.arange(1, k + 1)
-        kept = total**2 / count + (total[:, -1:] - total) ** 2 / np.maximum(k - count, 1)
+    """Divide each row of ``values`` (f, k) into a small and a large group with the least squared error.
+
+    Return the means (f, 2) of the small and the large group, and the mask (f, k) of the large group.
+    """
+    k, sorted_values = values.shape[1], np.sort(values, axis=1)[:, ::-1]
+    with np.errstate(all="ignore"):  # A vector that is not finite stays so.
+        sums, counts = (
+            np.cumsum(sorted_values / sorted_values[:, :1], axis=1),
+            np.arange(1, k + 1),
+        )
+        gains = sums**2 / counts + (sums[:, -1:] - sums) ** 2 / np.maximum(k - counts, 1)
         # Equal numbers are in the same group, whatever their order.
-        large: Mask = values >= np.take_along_axis(ordered, kept.argmax(axis=1)[:, None], axis=1)
-        means = [(group * values).sum(axis=1) / np.maximum(group.sum(axis=1), 1) for group in (~large, large)]
-    return np.stack(means, axis=1), large
+        is_large: Mask = values >= np.take_along_axis(sorted_values, gains.argmax(axis=1)[:, None], axis=1)
+        means = [(group * values).sum(axis=1) / np.maximum(group.sum(axis=1), 1) for group in (~is_large, is_large)]
+    return np.stack(means, axis=1), is_large
 
 
 def _index_bits(k: int, length: int) -> int:
-    """Return the bits of k indices below ``length``, one after the other, or as a mask where that is shorter."""
+    """Return the number of bits for k indices below ``length``, as a list or as a mask, whichever is shorter."""
     return min(k * (length - 1).bit_length(), length)
 
 
 def _to_bits(indices: NDArray[np.intp], length: int) -> Bits:
-    """Return (m, b) the bits of ``indices`` (m, k), ascending."""
+    """Return the bits (m, b) that encode the ascending ``indices`` (m, k), as a list or as a mask."""
     digits = np.arange((length - 1).bit_length())
     if indices.shape[1] * len(digits) < length:
         return (indices[:, :, None] >> digits & 1).astype(np.uint8).reshape(len(indices), -1)
@@ -121,9 +136,9 @@ def _to_bits(indices: NDArray[np.intp], length: int) -> Bits:
 
 
 def _from_bits(bits: Bits, k: int, length: int) -> NDArray[np.intp]:
-    """Return (m, k) the indices, ascending; malicious ones beyond the end become the last."""
+    """Return the indices (m, k) that ``bits`` encode. A malicious index beyond the end becomes the last one."""
     digits = np.arange((length - 1).bit_length())
     if k * len(digits) < length:
-        numbers: NDArray[np.intp] = (bits.reshape(len(bits), k, -1).astype(np.intp) << digits).sum(axis=2)
-        return np.minimum(numbers, length - 1)
-    return np.argsort(1 - bits, axis=1, kind="stable")[:, :k]  # a malicious mask may have any number of ones
+        indices: NDArray[np.intp] = (bits.reshape(len(bits), k, -1).astype(np.intp) << digits).sum(axis=2)
+        return np.minimum(indices, length - 1)
+    return np.argsort(1 - bits, axis=1, kind="stable")[:, :k]  # A malicious mask may have any number of ones.

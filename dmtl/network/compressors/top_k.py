@@ -1,4 +1,4 @@
-"""The largest coordinates."""
+"""Sparsification to the coordinates of the largest magnitude."""
 
 from __future__ import annotations
 
@@ -70,12 +70,12 @@ class TopK(Compressor):
         return np.concatenate((_encode_indices(indices, d), encode(values, self.values)), axis=1)
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
-        """Return (f, d) the coordinates sent, 0 elsewhere."""
+        """Return vectors (f, d) that have the transmitted coordinates, and zeros elsewhere."""
         k = number_kept(self.share, d)
-        cut = _index_bytes(k, d)
+        index_bytes = _index_bytes(k, d)
         vectors = np.zeros((len(raw), d), dtype)
-        rows, columns, positions = _decode_indices(raw[:, :cut], k, d)
-        vectors[rows, columns] = decode(raw[:, cut:], self.values, dtype)[rows, positions]
+        rows, columns, positions = _decode_indices(raw[:, :index_bytes], k, d)
+        vectors[rows, columns] = decode(raw[:, index_bytes:], self.values, dtype)[rows, positions]
         return vectors
 
 
@@ -84,11 +84,12 @@ def _index(d: int) -> type[np.unsignedinteger]:
 
 
 def _index_bytes(k: int, d: int) -> int:
+    """Return the number of bytes for k indices below d, as a list or as a mask. None are needed if k equals d."""
     return 0 if k == d else min(k * _index(d)().itemsize, -(-d // 8))
 
 
 def _encode_indices(indices: NDArray[np.intp], d: int) -> Raw:
-    """Return (f, b) the bytes of ``indices`` (f, k), ascending."""
+    """Return the bytes (f, b) that encode the ascending ``indices`` (f, k), as a list or as a mask."""
     f, k = indices.shape
     if k == d:
         return np.zeros((f, 0), np.uint8)
@@ -100,15 +101,15 @@ def _encode_indices(indices: NDArray[np.intp], d: int) -> Raw:
 
 
 def _decode_indices(raw: Raw, k: int, d: int) -> tuple[NDArray[np.intp], NDArray[np.intp], NDArray[np.intp]]:
-    """Return the vector and the coordinate of each number that was sent, and its position among the k of that vector.
+    """Return the row and the column of each transmitted number, and its position among the k numbers of its row.
 
-    Malicious indices beyond the end become the last, and those after the first k of a mask are ignored.
+    A malicious index beyond the end becomes the last one. In a mask, only the first k ones count.
     """
-    every_row = np.arange(len(raw))[:, None]
+    row_indices = np.arange(len(raw))[:, None]
     if k == d:
-        return every_row, np.arange(d), np.arange(d)
+        return row_indices, np.arange(d), np.arange(d)
     if k * _index(d)().itemsize <= -(-d // 8):
-        return every_row, np.minimum(from_bytes(raw, _index(d)), d - 1).astype(np.intp), np.arange(k)
+        return row_indices, np.minimum(from_bytes(raw, _index(d)), d - 1).astype(np.intp), np.arange(k)
     rows, columns = np.divmod(np.flatnonzero(np.unpackbits(raw, axis=1, count=d).view(bool)), d)
     counts = np.bincount(rows)
     positions = np.arange(len(rows)) - (counts.cumsum() - counts)[rows]

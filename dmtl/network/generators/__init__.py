@@ -1,4 +1,4 @@
-"""Graphs: by a rule, drawn at random, or read from a file."""
+"""Generators of graphs, which follow a fixed rule, draw at random, or read a file."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ COMPONENTS = {
         "two-castles": "cliques:TwoCastles",
     },
 }
-"""kind -> command-line name -> module:class"""
+"""The import path ``module:class`` of each component, by its kind and then by its name on the command line."""
 
 if TYPE_CHECKING:
     from dmtl.network.generators.changing import BaseK as BaseK

@@ -1,4 +1,4 @@
-"""Lists of links as runs of formats 1 and 2 read them, so that these resume: blanks, commas and semicolons divide."""
+"""The reader of edge lists that runs of formats 1 and 2 need to resume. It splits at blanks, commas and semicolons."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ __all__ = ["guessed_links", "list_former_lines"]
 HEADERS = frozenset(
     ("source", "target", "from", "to", "node", "node1", "node2", "u", "v", "weight", "time", "src", "dst")
 )
-"""words of a header, in lower case and without an ``id`` at the end"""
+"""The words that indicate a header, in lower case and without an ``id`` at the end."""
 
 
 def list_former_lines(text: str) -> list[str]:
-    """Return the lines as formats 1 to 7 read them, in which every # begins a comment."""
+    """Return the lines that are not empty, without comments. As in formats 1 to 7, every # begins a comment."""
     lines = (line.partition("#")[0].strip() for line in text.splitlines())
     return [line for line in lines if line and not line.startswith("%")]
 
 
 def guessed_links(lines: list[str], text: str, directed: bool | None) -> Any:
-    """Read a list of links, one per line, or a symmetric matrix."""
-    kind = nx.DiGraph if directed else nx.Graph
-    if "{" in text:  # networkx writes attributes as a dictionary by default
-        return nx.parse_edgelist(lines, create_using=kind)
-    rows, graph = [line.replace(",", " ").replace(";", " ").split() for line in lines], kind()
+    """Return the graph in a list with one link per line, or in a symmetric adjacency matrix."""
+    graph_class = nx.DiGraph if directed else nx.Graph
+    if "{" in text:  # By default, networkx writes attributes as a dictionary.
+        return nx.parse_edgelist(lines, create_using=graph_class)
+    rows, graph = [line.replace(",", " ").replace(";", " ").split() for line in lines], graph_class()
     if text.startswith("%%MatrixMarket") and rows:
         graph.add_nodes_from(str(node) for node in range(1, min(int(rows.pop(0)[0]), MOST_RANKS) + 1))
     elif _is_matrix(rows):
@@ -64,12 +64,16 @@ def _is_matrix(rows: list[list[str]]) -> bool:
 
 
 def _has_header(rows: list[list[str]]) -> bool:
-    """Return whether the first line names columns: its words occur nowhere else, and tell so."""
+    """Return whether the first row names columns. Its words must look like a header, and be no nodes of other rows."""
     if len(rows) < 2:
         return False
-    first, others = rows[0], {entry for row in rows[1:] for entry in row[:2]}
-    if set(first) & others:
+    first_row, later_nodes = rows[0], {entry for row in rows[1:] for entry in row[:2]}
+    if set(first_row) & later_nodes:
         return False
-    words = {word.lower().strip("\"'").rstrip("id_ ") for word in first}
-    numbers = all(map(_is_number, others)) and not any(map(_is_number, first))
-    return numbers or words <= HEADERS or (len(first) == 3 and not _is_number(first[2]) and _is_number(rows[1][-1]))
+    words = {word.lower().strip("\"'").rstrip("id_ ") for word in first_row}
+    has_names_above_numbers = all(map(_is_number, later_nodes)) and not any(map(_is_number, first_row))
+    return (
+        has_names_above_numbers
+        or words <= HEADERS
+        or (len(first_row) == 3 and not _is_number(first_row[2]) and _is_number(rows[1][-1]))
+    )

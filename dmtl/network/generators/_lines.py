@@ -1,4 +1,4 @@
-"""The lines, comments and names of a graph in plain text. What could be read in two ways raises ValueError."""
+"""The lines, comments and node names of a graph in plain text. Ambiguous input raises ValueError."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from dmtl._inputs.text import folded, tidy
 __all__ = ["REAL", "Ends", "Line", "check_names", "check_spellings", "list_lines", "strip_comment"]
 
 REAL = r"[+-]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d+)?"
-"""A number as programs write it."""
+"""The regular expression of a real number, with an optional sign, decimal point and exponent."""
 _WORD = re.compile(r'"[^"]*"|[^\s,;"]+')
 _PUNCTUATION = re.compile(r"^[-=<>:|,;.*]+$|->|<-|=>|:$|^[\[{(][^\]})]*$|^[^\[{(]*[\]})]$")
-"""What is left of arrows, colons and lists in brackets when a line is divided into names."""
+"""The pattern of the fragments that arrows, colons and bracketed lists leave when a line is split into names."""
 
 
 class Line(NamedTuple):
@@ -24,13 +24,13 @@ class Line(NamedTuple):
     number: int
     text: str
 
-    def refuse(self, expected: str) -> ValueError:
-        """Return the error for a line that does not fit the grammar."""
-        return ValueError(f"line {self.number}, {self.text[:80]!r}, is not {expected}")
+    def refuse(self, expected_form: str) -> ValueError:
+        """Return the error which says that this line does not have the ``expected_form``."""
+        return ValueError(f"line {self.number}, {self.text[:80]!r}, is not {expected_form}")
 
 
 class Ends(NamedTuple):
-    """What shows that the cells of a table are the ends of links, and no lists of neighbours."""
+    """The evidence that the cells of a table are the ends of links, and not lists of neighbours."""
 
     sources: Sequence[str] = ()
     """The first end of each link."""
@@ -39,21 +39,21 @@ class Ends(NamedTuple):
 
 
 def list_lines(text: str, comment_signs: str) -> Iterator[Line]:
-    """Yield the lines one by one, so that a file beyond a limit is refused early."""
+    """Yield the lines that are not empty, comments or code fences. Laziness lets callers refuse a huge file early."""
     for number, match in enumerate(re.finditer(r"(?m)^.*$", text), 1):
         line = match[0].strip()
         if line and line[0] not in comment_signs and not line.startswith("```"):
             yield Line(number, line)
 
 
-def strip_comment(line: str, blanks_divide: bool) -> str:
-    """Return a line without the comment at its end. A # inside a name or between quotes begins none."""
+def strip_comment(line: str, is_blank_separated: bool) -> str:
+    """Return a line without the comment at its end. A # inside a name or between quotes does not begin a comment."""
     for match in _WORD.finditer(line) if "#" in line else ():
         word = match[0]
         follows_blank = line[match.start() - 1 : match.start()].isspace()
-        if follows_blank and (word == "#" or (blanks_divide and re.match(r"#\D", word))):
+        if follows_blank and (word == "#" or (is_blank_separated and re.match(r"#\D", word))):
             return line[: match.start()].rstrip(" ")
-        if blanks_divide and (word.endswith("#") or re.match(r"[\d.]*#", word)):
+        if is_blank_separated and (word.endswith("#") or re.match(r"[\d.]*#", word)):
             raise ValueError(
                 f"the # in line {line[:80]!r} may begin a comment or belong to a name; a comment has blanks around "
                 "its #, and such a name has quotes"
@@ -62,30 +62,31 @@ def strip_comment(line: str, blanks_divide: bool) -> str:
 
 
 def check_spellings(nodes: Collection[str]) -> None:
-    """Raise ValueError for two nodes that are rather one."""
-    spelt = dict[str, str]()
+    """Raise ValueError if the names of two nodes differ only in case or blanks, and so probably mean one node."""
+    spellings = dict[str, str]()
     for node in nodes:
-        if len(node) > 2 and spelt.setdefault(folded(node), node) != node:
-            raise ValueError(f"the nodes {spelt[folded(node)]!r} and {node!r} differ only in case or blanks")
+        if len(node) > 2 and spellings.setdefault(folded(node), node) != node:
+            raise ValueError(f"the nodes {spellings[folded(node)]!r} and {node!r} differ only in case or blanks")
 
 
 def check_names(nodes: Collection[str], heads: Sequence[str], text: str, ends: Ends | None = None) -> None:
-    """Raise ValueError for a node that is rather punctuation, a gap or several nodes, or whose lines were skipped.
+    """Raise ValueError for a node whose name was probably misread.
 
-    ``heads`` are the first cells of the rows. A cell can only list neighbours if each node begins one row.
+    Such a name looks like punctuation, a missing value or several nodes, or it begins a line that was skipped as a
+    comment. ``heads`` are the first cells of the rows. A cell can only list neighbours if each node begins one row.
     """
     distinct_heads = {*heads}
     words = [node for node in nodes if kind_of(node) not in NUMBERS]
     ends = ends or Ends()
     sources = {*ends.sources}
-    quoted = {tidy(cell) for cell in re.findall(r'"([^"]*)"', text)}
-    # Lists of neighbours have one line for each node, and no list in the place of that node.
-    single_names = quoted if len(sources) < len(ends.sources) else quoted & sources
+    quoted_names = {tidy(cell) for cell in re.findall(r'"([^"]*)"', text)}
+    # Lists of neighbours have one line for each node, and the first cell of a line is never a list.
+    single_names = quoted_names if len(sources) < len(ends.sources) else quoted_names & sources
     for node in nodes:
         parts = re.findall(r"""[^\s,;:|'"\[\]{}()]+""", node)
         may_be_list = len(parts) > 1 and len(distinct_heads) == len(heads) and node not in distinct_heads
-        pieces = re.split(r"\s*[,;|]\s*|: ", node)
-        has_separator = len(pieces) > 1 and (all if ends.are_named else any)(piece in nodes for piece in pieces)
+        fields = re.split(r"\s*[,;|]\s*|: ", node)
+        has_separator = len(fields) > 1 and (all if ends.are_named else any)(field in nodes for field in fields)
         if node not in single_names and (has_separator or (may_be_list and all(part in nodes for part in parts))):
             raise ValueError(f"{node[:60]!r} may be one node or several; give form=links or form=neighbours")
         if _PUNCTUATION.search(node):

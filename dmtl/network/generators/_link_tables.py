@@ -1,6 +1,7 @@
-"""Graphs in tables: lists of links and matrices, with or without names, as programs and spreadsheets write them.
+"""Readers of graphs in tables, which are lists of links or adjacency matrices from programs and spreadsheets.
 
-A form that could be either, such as three rows of three numbers, is a matrix only where no list would look like it.
+A table that could have either form, such as three rows of three numbers, is read as a matrix only if no list of links
+would look like it.
 """
 
 from __future__ import annotations
@@ -43,11 +44,11 @@ TARGETS = frozenset(
 WEIGHTS = frozenset(("weight", "weights", "w", "strength", "coupling"))
 _INDEX = re.compile(r"|unnamed0|index|idx|no|nr|row|edge|link|key")
 _UNUSED = re.compile(r"|key|index|type|label|name|year|date|day|time|timestamp|colou?r|group|class|kind|edge|link")
-"""names of a third column that holds no weights"""
+"""The names of a third column that holds no weights."""
 _COUPLING = re.compile(r".*(weight|strength|coupling|similarit|affinit).*|value|wt|[vx]?\d*|unnamed\d+")
-"""The names of a third column that holds weights, among them those that programs give to a column without a name."""
+"""The names of a third column that holds weights, including the defaults that programs give to unnamed columns."""
 _LINE = re.compile(r"^(?![^\S\n]*(?:[#%]|```|$)).+", re.MULTILINE)
-"""one that is not empty and no comment"""
+"""The pattern of a line that is neither empty nor a comment."""
 _EITHER = "it may be a matrix or a list of links; give form=matrix or form=links"
 _ATTRIBUTES = re.compile(r"[ ,;\t]+\{.*\}$")
 _WHOLE = re.compile(r"\d{1,15}(\.0+)?|\d(\.\d+)?[eE]\+0\d")
@@ -55,60 +56,66 @@ _WEIGHT = re.compile(r"""[{ ]['"]weight['"]: *(?:[\w.]+\()?([^,)}]+)""")
 
 
 def from_text(source: str, text: str, choices: Choices) -> Any:
-    """Return the graph in a text; raise ValueError with the line that is not understood."""
+    """Return the graph in a delimited text or a Matrix Market file. Raise ValueError for a line that does not fit.
+
+    ``source`` names the file in messages.
+    """
     if choices.strict and has_banner(text):
         return from_matrix_market(source, text, choices.directed)
-    # Lines are made one by one, so that a file with too many nodes is refused early.
+    # Lines are read lazily, so that a file with too many nodes is refused early.
     lines: Iterator[str] = (match[0] for match in _LINE.finditer(text))
     if text.startswith("%%MatrixMarket"):
         NODES.check(source, size := int(next(lines).split()[0]))
         return _market(size, text[: text.find("\n")].lower(), [line.split() for line in lines], choices.directed)
-    is_form_open = choices.form == "auto"
-    head = [*islice(lines, 100)]
-    declared = re.fullmatch(r'"?sep=(.)"?[,;\t]*', head[0]) if head else None
-    if choices.has_index is None and all(line.endswith("}") for line in head):
+    is_auto_form = choices.form == "auto"
+    first_lines = [*islice(lines, 100)]
+    separator_match = re.fullmatch(r'"?sep=(.)"?[,;\t]*', first_lines[0]) if first_lines else None
+    if choices.has_index is None and all(line.endswith("}") for line in first_lines):
         choices = choices._replace(has_index=False)  # networkx numbers no rows.
         if choices.strict and choices.form == "auto":
             choices = choices._replace(form="links")
-    head = [*map(_without_attributes, head[bool(declared) :])]
-    lines = chain(head, map(_without_attributes, lines))
-    comment = r" #(?!\d).*|\t# .*" if choices.strict else r"\s#.*"
-    sample = [re.sub(rf'"[^"]*"|{comment}', "", line) for line in head]
-    marks = (mark for mark in "\t;,|" if 2 * sum(mark in line for line in sample) > len(sample))
-    separator = declared[1] if declared else next(marks, " ")
-    if choices.strict and is_form_open and not declared:
+    first_lines = [*map(_without_attributes, first_lines[bool(separator_match) :])]
+    lines = chain(first_lines, map(_without_attributes, lines))
+    comment_pattern = r" #(?!\d).*|\t# .*" if choices.strict else r"\s#.*"
+    sample = [re.sub(rf'"[^"]*"|{comment_pattern}', "", line) for line in first_lines]
+    frequent_separators = (
+        candidate for candidate in "\t;,|" if 2 * sum(candidate in line for line in sample) > len(sample)
+    )
+    separator = separator_match[1] if separator_match else next(frequent_separators, " ")
+    if choices.strict and is_auto_form and not separator_match:
         check_separator(sample, separator)
-    if separator == " " or any(re.match(r"\s*\d+ +\d+(\s|,|$)", line) for line in sample):  # several at once
+    # A file may mix several separators.
+    if separator == " " or any(re.match(r"\s*\d+ +\d+(\s|,|$)", line) for line in sample):
         separator = " "
     if (
         choices.has_index is None
-        and len(head) > 1
-        and all(re.match(r'"\d+"[ ,;\t]\d+[ ,;\t]\d', line) for line in head)
+        and len(first_lines) > 1
+        and all(re.match(r'"\d+"[ ,;\t]\d+[ ,;\t]\d', line) for line in first_lines)
     ):
         choices = choices._replace(has_index=True)  # R quotes the numbers of its rows, and no others.
-    rows, nodes, indexed = Rows(), set[str](), True
+    rows, nodes, may_have_index = Rows(), set[str](), True
     lines = (_clean_line(line, separator, choices.strict) for line in lines)
     reader = csv.reader(chain(lines, [""]), delimiter=separator, skipinitialspace=True)
     for row in reader:
         rows.append([*map(tidy, row)])
         if len(rows) == 1:
-            indexed = (
+            may_have_index = (
                 len(row) != 2 and _word("".join(row[:1])) not in SOURCES and kind_of("".join(row[2:3])) not in NUMBERS
             )
-        nodes.update(row[indexed:2])  # the second column has nodes, with or without an index
+        nodes.update(row[may_have_index:2])  # The second column has nodes, with or without an index.
         if not len(rows) % 2**14 and len(nodes) > NODES.most + 9:
             NODES.check(source, len(nodes))
-    if choices.strict and rows[-1]:  # An open quote takes in the empty line that was added.
+    if choices.strict and rows[-1]:  # An unclosed quote swallows the appended empty line.
         raise ValueError("it has a quote that is not closed")
     CELL.check(source, max((len(cell) for row in rows for cell in row), default=0))
     graph = from_rows(source, rows, choices, separator)
-    if choices.strict and is_form_open and "mixing" not in graph.graph:  # Only a matrix has this attribute.
+    if choices.strict and is_auto_form and "mixing" not in graph.graph:  # Only a matrix has this attribute.
         check_names(graph, [row[0] for row in rows if row], text, graph.graph["ends"])
     return graph
 
 
 def _clean_line(line: str, separator: str, strict: bool) -> str:
-    """Return a line without its comment. Where blanks divide, so do commas, semicolons and tabs."""
+    """Return a line without its comment. If the separator is a blank, commas, semicolons and tabs become blanks too."""
     if strict:
         line = strip_comment(line, separator == " ")
         return re.sub(r'("[^"]*")|[,;\t]', lambda match: match[1] or " ", line) if separator == " " else line
@@ -118,7 +125,7 @@ def _clean_line(line: str, separator: str, strict: bool) -> str:
 
 
 def _without_attributes(line: str) -> str:
-    """Return a line that ends in a dictionary, as networkx writes it, with the weight in its place."""
+    """Replace the dictionary of attributes that networkx writes at the end of a line by the weight in it, if any."""
     match = _ATTRIBUTES.search(line.rstrip()) if line.rstrip().endswith("}") else None
     if not match:
         return line
@@ -127,15 +134,15 @@ def _without_attributes(line: str) -> str:
 
 
 def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") -> Any:
-    """Return the graph in the cells of a table."""
-    rows = [row for row in rows if any(cell not in ("", "-") for cell in row)]  # dashes stand in rows of units
-    used = sorted({column for row in rows for column, cell in enumerate(row) if cell})
-    rows = [[row[column] if column < len(row) else "" for column in used] for row in rows]
+    """Return the graph in the cells of a table, which is an adjacency matrix or a list of links."""
+    rows = [row for row in rows if any(cell not in ("", "-") for cell in row)]  # Rows of units have dashes.
+    filled_columns = sorted({column for row in rows for column, cell in enumerate(row) if cell})
+    rows = [[row[column] if column < len(row) else "" for column in filled_columns] for row in rows]
     titles = []
     while len(rows) > 1 and sum(map(bool, rows[0])) == 1 and kind_of("".join(rows[0])) == Kind.TEXT:
         titles.append(rows.pop(0))
-    count = int(rows.pop(0)[0]) if len(rows) > 1 and rows[0][0].isdecimal() and not any(rows[0][1:]) else 0
-    NODES.check(source, count)
+    declared_size = int(rows.pop(0)[0]) if len(rows) > 1 and rows[0][0].isdecimal() and not any(rows[0][1:]) else 0
+    NODES.check(source, declared_size)
     if choices.form != "links" and (matrix := _matrix(rows, separator, choices)):
         if choices.strict and choices.form == "auto":
             check_matrix(rows)
@@ -147,32 +154,32 @@ def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") ->
         check_not_mutual(rows)
         if rows and SOURCES.isdisjoint(map(_word, rows[0])):
             check_not_coordinates(rows)
-    listed = without_margins(rows, choices) if choices.revised else rows
+    link_rows = without_margins(rows, choices) if choices.revised else rows
     try:
-        links, has_named_ends, unused_column = _links(listed, separator, choices)
+        links, has_named_ends, unused_column = _links(link_rows, separator, choices)
     except ValueError:
         _check_no_matrix(rows, choices)
         raise
     # Two columns of a matrix would pass for the ends of links, but they have loops or the same link twice.
     if len({frozenset(link[:2]) for link in links if link[0] != link[1]}) < len(links):
         _check_no_matrix(rows, choices)
-    if choices.header is None and separator != " " and listed and counts_up(listed[0], 0):
-        graph.graph["doubt"] = f"its first line {','.join(listed[0])} is a link, unless you give header=true"
-    elif choices.header is None and _header(listed) == 0 and SOURCES.isdisjoint(map(_word, listed[0])):
-        graph.graph["doubt"] = f"its line {','.join(listed[0])[:80]} is a header, unless you give header=false"
+    if choices.header is None and separator != " " and link_rows and counts_up(link_rows[0], 0):
+        graph.graph["doubt"] = f"its first line {','.join(link_rows[0])} is a link, unless you give header=true"
+    elif choices.header is None and _header(link_rows) == 0 and SOURCES.isdisjoint(map(_word, link_rows[0])):
+        graph.graph["doubt"] = f"its line {','.join(link_rows[0])[:80]} is a header, unless you give header=false"
     graph.graph["ends"] = Ends([link[0] for link in links], has_named_ends)
     graph.graph["unused_column"] = unused_column
-    ends = dict.fromkeys(node for link in links for node in link[:2])
-    NODES.check(source, len(ends))
-    check_spellings(ends)
+    nodes = dict.fromkeys(node for link in links for node in link[:2])
+    NODES.check(source, len(nodes))
+    check_spellings(nodes)
     if choices.strict:
-        check_skipped_rows(titles, {*ends})
-    if count:
-        first = int(str(count) in ends and "0" not in ends)
-        numbered = [str(node) for node in range(first, first + count)]
-        if len(ends) != count and not ends.keys() <= {*numbered}:
-            raise ValueError(f"its first line says {count} nodes, and its links name {len(ends)} others")
-        graph.add_nodes_from(numbered if ends.keys() <= {*numbered} else ())
+        check_skipped_rows(titles, {*nodes})
+    if declared_size:
+        first_node = int(str(declared_size) in nodes and "0" not in nodes)
+        numbered_nodes = [str(node) for node in range(first_node, first_node + declared_size)]
+        if len(nodes) != declared_size and not nodes.keys() <= {*numbered_nodes}:
+            raise ValueError(f"its first line says {declared_size} nodes, and its links name {len(nodes)} others")
+        graph.add_nodes_from(numbered_nodes if nodes.keys() <= {*numbered_nodes} else ())
     for u, v, weight in links:
         if not graph.has_edge(u, v):
             graph.add_edge(u, v, **({"weight": weight} if weight else {}))
@@ -180,7 +187,7 @@ def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") ->
 
 
 def read_matrix(names: list[str], matrix: Mat, choices: Choices) -> Any:
-    """Return the graph of an adjacency matrix; raise ValueError if the direction of its links is open."""
+    """Return the graph of an adjacency matrix. Raise ValueError if it is unclear whether its links are directed."""
     if choices.strict and choices.directed is None:
         _check_equal_weights(names, matrix)
     graph = _from_matrix(names, matrix, choices.directed)
@@ -191,18 +198,20 @@ def read_matrix(names: list[str], matrix: Mat, choices: Choices) -> Any:
 
 
 def _numbers(cells: Sequence[str], separator: str) -> list[str]:
-    """Return cells with their numbers as programs write them; raise ValueError at one that could be two."""
+    """Return the cells with numbers rewritten so that ``float`` parses them. Raise ValueError for an ambiguous one."""
     kinds = {cell: kind_of(cell) for cell in cells}
-    marks = [mark for mark, kind in ((".", Kind.POINT), (",", Kind.COMMA)) if kind in kinds.values()]
+    decimal_marks = [mark for mark, kind in ((".", Kind.POINT), (",", Kind.COMMA)) if kind in kinds.values()]
     for cell, kind in kinds.items():
-        if kind == Kind.EITHER and len(marks) != 1 and (marks or "," in cell or separator == ";"):
+        if kind == Kind.EITHER and len(decimal_marks) != 1 and (decimal_marks or "," in cell or separator == ";"):
             raise ValueError(f"{cell!r} may be {plain(cell, kind, '.')} or {plain(cell, kind, ',')}: add a decimal")
-    plain_cells = {cell: plain(cell, kind, "".join(marks)) if kind in NUMBERS else cell for cell, kind in kinds.items()}
-    return [plain_cells[cell] for cell in cells]
+    float_texts = {
+        cell: plain(cell, kind, "".join(decimal_marks)) if kind in NUMBERS else cell for cell, kind in kinds.items()
+    }
+    return [float_texts[cell] for cell in cells]
 
 
 def _square(rows: Rows, separator: str) -> Mat | None:
-    """Return the numbers of a square table, in which an empty cell is 0; None for any other."""
+    """Return the matrix in a square table of numbers, where an empty cell is 0, or None for any other table."""
     if len(rows) < 2 or len(rows) != len(rows[0]):
         return None
     cells = [cell or "0" for row in rows for cell in row]
@@ -212,60 +221,75 @@ def _square(rows: Rows, separator: str) -> Mat | None:
 
 
 def _sums_to_one(matrix: Mat) -> bool:
-    """Return whether all rows or all columns sum to 1, as nearly as weights with two decimals do."""
+    """Return whether all rows or all columns sum to 1, within the error of weights that have two decimals."""
     return any(np.allclose(matrix.sum(axis), 1, atol=0.02) for axis in (0, 1))
 
 
 def _is_no_list(matrix: Mat) -> bool:
-    """Return whether numbers are a matrix of links, although lists of links may be as wide as they are long."""
-    both_ways = np.array_equal(matrix != 0, matrix.T != 0)
-    mixing = (matrix >= 0).all() and _sums_to_one(matrix)
+    """Return whether a square array must be an adjacency matrix, and not a list of links that happens to be square."""
+    has_symmetric_links = np.array_equal(matrix != 0, matrix.T != 0)
+    is_stochastic = (matrix >= 0).all() and _sums_to_one(matrix)
     if len(matrix) > 3:
-        return bool(both_ways or mixing or not matrix.diagonal().any() or np.isin(matrix, (0, 1)).all())
-    hollow = (len(matrix) == 3 or np.array_equal(matrix, matrix.T)) and not matrix.diagonal().any()
-    binary = len(matrix) == 3 and np.isin(matrix, (0, 1)).all()
-    return bool(hollow or binary or ((mixing or both_ways) and (matrix[:, :2] % 1).any()))
+        return bool(
+            has_symmetric_links or is_stochastic or not matrix.diagonal().any() or np.isin(matrix, (0, 1)).all()
+        )
+    is_hollow = (len(matrix) == 3 or np.array_equal(matrix, matrix.T)) and not matrix.diagonal().any()
+    is_binary = len(matrix) == 3 and np.isin(matrix, (0, 1)).all()
+    return bool(is_hollow or is_binary or ((is_stochastic or has_symmetric_links) and (matrix[:, :2] % 1).any()))
 
 
 def _matrix(rows: Rows, separator: str, choices: Choices) -> tuple[list[str], Mat] | None:
-    """Return the names of the nodes and the matrix, if the table is one."""
+    """Return the names of the nodes and the adjacency matrix in a table, or None if the table is no matrix."""
     if not rows or abs(len(rows) - len(rows[0])) > 1:
         return None
     rows = _spell_out_r_cells(rows) if choices.by_names else rows
-    head, side = rows[0], [row[0] for row in rows[1:]]
-    spelt = {folded(name): name for name in side}
-    above = head[:-1] if not head[-1] else head[1:]  # R leaves out the corner
-    above = [name if name in side else spelt.get(folded(name), name) for name in above]
-    inner = _square([row[1:] for row in rows[1:]], separator)
-    if choices.by_names and inner is not None and not counts_up(side, 0, 1):
-        above = _name_r_columns(above, side, choices.form == "matrix" or _is_no_list(inner))
-    corner = not (head[0] and head[-1] and kind_of(head[0]) in NUMBERS)  # else 0 1 2 / 1 0 5 / 2 5 0 would have names
-    is_asked = choices.form == "matrix"
+    first_row, row_names = rows[0], [row[0] for row in rows[1:]]
+    spellings = {folded(name): name for name in row_names}
+    column_names = first_row[:-1] if not first_row[-1] else first_row[1:]  # R leaves out the corner cell.
+    column_names = [name if name in row_names else spellings.get(folded(name), name) for name in column_names]
+    inner_matrix = _square([row[1:] for row in rows[1:]], separator)
+    if choices.by_names and inner_matrix is not None and not counts_up(row_names, 0, 1):
+        column_names = _name_r_columns(column_names, row_names, choices.form == "matrix" or _is_no_list(inner_matrix))
+    # Without this test, the matrix 0 1 2 / 1 0 5 / 2 5 0 would seem to have names.
+    has_corner = not (first_row[0] and first_row[-1] and kind_of(first_row[0]) in NUMBERS)
+    is_matrix_form = choices.form == "matrix"
     if (
-        inner is not None
-        and (corner or choices.header)
-        and sorted(above) == sorted({*side})
-        and len(side) == len(above)
+        inner_matrix is not None
+        and (has_corner or choices.header)
+        and sorted(column_names) == sorted({*row_names})
+        and len(row_names) == len(column_names)
     ):
-        if len(side) < 4 and counts_up(side, 0) and choices.revised and not (is_asked or _is_no_list(inner)):
+        if (
+            len(row_names) < 4
+            and counts_up(row_names, 0)
+            and choices.revised
+            and not (is_matrix_form or _is_no_list(inner_matrix))
+        ):
             raise ValueError(_EITHER)
-        column = {name: index for index, name in enumerate(above)}
-        return side, inner[:, [column[name] for name in side]]
-    beside = [row[0] for row in rows]
-    readings = [([], rows), (head, rows[1:]), (beside, [row[1:] for row in rows])]
-    if choices.revised and corner and len(side) > 2 and (counts_up(side, 0, 1) or counts_up(above, 0, 1)):
-        readings.append((above if counts_up(side, 0, 1) else side, [row[1:] for row in rows[1:]]))
+        column_indices = {name: index for index, name in enumerate(column_names)}
+        return row_names, inner_matrix[:, [column_indices[name] for name in row_names]]
+    first_column = [row[0] for row in rows]
+    readings = [([], rows), (first_row, rows[1:]), (first_column, [row[1:] for row in rows])]
+    if (
+        choices.revised
+        and has_corner
+        and len(row_names) > 2
+        and (counts_up(row_names, 0, 1) or counts_up(column_names, 0, 1))
+    ):
+        readings.append((column_names if counts_up(row_names, 0, 1) else row_names, [row[1:] for row in rows[1:]]))
     for names, body in readings:
         if len({*names} - {""}) < len(names) or (matrix := _square(body, separator)) is None:
             continue
-        is_listed = names and names is not beside and {*map(_word, names[:2])} <= SOURCES | TARGETS
-        if not is_asked and (is_listed or not _is_no_list(matrix)):
+        has_link_header = names and names is not first_column and {*map(_word, names[:2])} <= SOURCES | TARGETS
+        if not is_matrix_form and (has_link_header or not _is_no_list(matrix)):
             continue
-        may_be_numbered_links = len(body) == len(head) == 4 and (counts_up(side, 0, 1) or counts_up(beside, 0, 1))
-        if may_be_numbered_links and choices.revised and not (is_asked or np.array_equal(matrix, matrix.T)):
+        may_be_numbered_links = len(body) == len(first_row) == 4 and (
+            counts_up(row_names, 0, 1) or counts_up(first_column, 0, 1)
+        )
+        if may_be_numbered_links and choices.revised and not (is_matrix_form or np.array_equal(matrix, matrix.T)):
             raise ValueError(_EITHER)
-        are_words = all(kind_of(name) == Kind.TEXT for name in names) or (names is head and counts_up(names, 0))
-        if is_asked or are_words or (choices.revised and len(names) > 2 and all(map(str.isdecimal, names))):
+        are_words = all(kind_of(name) == Kind.TEXT for name in names) or (names is first_row and counts_up(names, 0))
+        if is_matrix_form or are_words or (choices.revised and len(names) > 2 and all(map(str.isdecimal, names))):
             return names or [*map(str, range(len(matrix)))], matrix
         if choices.revised and len(names) == 2:
             raise ValueError(_EITHER)
@@ -273,30 +297,30 @@ def _matrix(rows: Rows, separator: str, choices: Choices) -> tuple[list[str], Ma
 
 
 def _spell_out_r_cells(rows: Rows) -> Rows:
-    """Return a table with numbers for the cells of a logical matrix, and with 0 for a diagonal of NA."""
-    numbers = {"TRUE": "1", "FALSE": "0", "True": "1", "False": "0"}
-    inner = {cell for row in rows[1:] for cell in row[1:]}
-    if inner <= {*numbers, "NA"}:
-        rows = [[numbers.get(cell, cell) for cell in row] for row in rows]
+    """Return the table with 1 and 0 for the cells of a logical matrix from R, and with 0 for a diagonal of NA."""
+    digits = {"TRUE": "1", "FALSE": "0", "True": "1", "False": "0"}
+    inner_cells = {cell for row in rows[1:] for cell in row[1:]}
+    if inner_cells <= {*digits, "NA"}:
+        rows = [[digits.get(cell, cell) for cell in row] for row in rows]
     size = min(len(rows), len(rows[0])) - 1
-    if size > 1 and all(rows[-back][-back] == "NA" for back in range(1, size + 1)):
+    if size > 1 and all(rows[-offset][-offset] == "NA" for offset in range(1, size + 1)):
         rows = [[*row] for row in rows]
         size += rows[-size - 1][-size - 1] == "NA"  # The matrix may lack the names of its rows or columns.
-        for back in range(1, size + 1):
-            rows[-back][-back] = "0"
+        for offset in range(1, size + 1):
+            rows[-offset][-offset] = "0"
     return rows
 
 
-def _name_r_columns(above: list[str], side: list[str], is_matrix: bool) -> list[str]:
-    """Return the names of the rows for columns that R has respelt or numbered, and other names as they are."""
-    originals = {folded(spell_as_r(name)): name for name in side}
-    if originals.keys() == {*map(folded, above)}:
-        return [originals[folded(name)] for name in above]
-    return side if is_matrix and are_r_defaults(above) else above
+def _name_r_columns(column_names: list[str], row_names: list[str], is_matrix: bool) -> list[str]:
+    """Return the column names, replaced by the matching row names if R has respelt or numbered them."""
+    names_by_r_spelling = {folded(spell_as_r(name)): name for name in row_names}
+    if names_by_r_spelling.keys() == {*map(folded, column_names)}:
+        return [names_by_r_spelling[folded(name)] for name in column_names]
+    return row_names if is_matrix and are_r_defaults(column_names) else column_names
 
 
 def _check_no_matrix(rows: Rows, choices: Choices) -> None:
-    """Raise ValueError if rows that are no proper list look like a matrix with a fault, or like lists of neighbours."""
+    """Raise ValueError if rows that are no proper list of links look like a faulty matrix or lists of neighbours."""
     if choices.form == "links" or any({*map(_word, row)} & (SOURCES | WEIGHTS) - {*"uvijw"} for row in rows[:3]):
         return
     corner = [row[-3:] for row in rows[-3:]]
@@ -306,54 +330,54 @@ def _check_no_matrix(rows: Rows, choices: Choices) -> None:
     if (
         choices.revised
         and len({row[0] for row in rows}) == len(rows) < len(arcs)
-        and all(a[::-1] in arcs for a in arcs)
+        and all(arc[::-1] in arcs for arc in arcs)
     ):
         raise ValueError("its lines may list the neighbours of a node; give form=neighbours or form=links")
     if len(rows[0]) < 4 or abs(len(rows) - len(rows[0])) > 2:
         return
-    inner = [cell or "0" for row in rows[1:] for cell in row[1:]]
-    odd = {cell for cell in {*inner} if kind_of(cell) not in NUMBERS}
-    if 3 * sum(cell in odd for cell in inner) < len(inner):
-        entry = next((f", but has the entry {cell[:60]!r}" for cell in inner if cell in odd), "")
+    inner_cells = [cell or "0" for row in rows[1:] for cell in row[1:]]
+    non_numbers = {cell for cell in {*inner_cells} if kind_of(cell) not in NUMBERS}
+    if 3 * sum(cell in non_numbers for cell in inner_cells) < len(inner_cells):
+        note = next((f", but has the entry {cell[:60]!r}" for cell in inner_cells if cell in non_numbers), "")
         raise ValueError(
-            f"it looks like a matrix{entry}; a matrix is square, with the same names above and before its numbers or "
+            f"it looks like a matrix{note}; a matrix is square, with the same names above and before its numbers or "
             f"none, and a list needs the header source,target"
         )
 
 
 def _check_equal_weights(names: Sequence[str], matrix: Mat) -> None:
-    """Raise ValueError if a link has another weight in each direction, unless the matrix is one of mixing weights."""
-    unequal = (matrix != 0) & (matrix.T != 0) & ~np.isclose(matrix, matrix.T)
-    if unequal.any() and not _sums_to_one(matrix):
-        row, column = np.argwhere(unequal)[0]
+    """Raise ValueError if the two directions of a link have different weights, unless this is a mixing matrix."""
+    is_asymmetric = (matrix != 0) & (matrix.T != 0) & ~np.isclose(matrix, matrix.T)
+    if is_asymmetric.any() and not _sums_to_one(matrix):
+        row, column = np.argwhere(is_asymmetric)[0]
         raise ValueError(f"its matrix has two weights between {names[row]} and {names[column]}; {ASK_DIRECTION}")
 
 
 def _from_matrix(names: Sequence[str], matrix: Mat, directed: bool | None) -> Any:
-    """Return the graph with a link for each entry off the diagonal."""
-    linked = matrix != 0
-    triangle = not (np.triu(linked, 1).any() and np.tril(linked, -1).any())
-    if directed is None and not triangle and not np.array_equal(linked, linked.T):
-        row, column = np.argwhere(linked & ~linked.T)[0]
+    """Return the graph that has a link for each non-zero entry of a matrix."""
+    has_link = matrix != 0
+    is_triangular = not (np.triu(has_link, 1).any() and np.tril(has_link, -1).any())
+    if directed is None and not is_triangular and not np.array_equal(has_link, has_link.T):
+        row, column = np.argwhere(has_link & ~has_link.T)[0]
         raise ValueError(f"its matrix links {names[row]} to {names[column]} and not back; {ASK_DIRECTION}")
-    weights = matrix if directed else np.where(linked & linked.T, matrix / 2 + matrix.T / 2, matrix + matrix.T)
+    weights = matrix if directed else np.where(has_link & has_link.T, matrix / 2 + matrix.T / 2, matrix + matrix.T)
     graph = nx.DiGraph() if directed else nx.Graph()
     graph.graph["mixing"] = _sums_to_one(matrix) and (matrix % 1).any()
     graph.add_nodes_from(names)
-    graph.add_weighted_edges_from((names[i], names[j], weights[i, j].item()) for i, j in np.argwhere(linked).tolist())
+    graph.add_weighted_edges_from((names[i], names[j], weights[i, j].item()) for i, j in np.argwhere(has_link).tolist())
     return graph
 
 
 def _market(size: int, banner: str, rows: Rows, directed: bool | None) -> Any:
-    """Read Matrix Market as formats 3 to 7 did, which lost the direction of links."""
+    """Return the graph in a Matrix Market file as formats 3 to 7 read it, which lost the direction of links."""
     names = [str(node) for node in range(1, size + 1)]
     if " array " in banner:
-        numbers, full = [float(row[0]) for row in rows], "general" in banner
-        if len(numbers) != (size * size if full else size * (size + 1) // 2):
+        numbers, is_general = [float(row[0]) for row in rows], "general" in banner
+        if len(numbers) != (size * size if is_general else size * (size + 1) // 2):
             raise ValueError(f"it has {len(numbers)} numbers, which are no matrix of {size} rows")
         matrix = np.zeros((size, size))
-        matrix.T[np.triu_indices(size, -size if full else 0)] = numbers
-        return _from_matrix(names, matrix if full else matrix + np.tril(matrix, -1).T, directed)
+        matrix.T[np.triu_indices(size, -size if is_general else 0)] = numbers
+        return _from_matrix(names, matrix if is_general else matrix + np.tril(matrix, -1).T, directed)
     graph = nx.DiGraph() if directed else nx.Graph()
     graph.add_nodes_from(names)
     for row in rows:
@@ -366,7 +390,7 @@ def _market(size: int, banner: str, rows: Rows, directed: bool | None) -> Any:
 
 
 def _word(name: str) -> str:
-    """Return the name of a column in lower case, without signs and without an ``id`` at its end."""
+    """Return the name of a column in lower case, without punctuation and without an ``id`` at its end."""
     return re.sub(r"[\W_]", "", name.lower()).removesuffix("id")
 
 
@@ -374,51 +398,60 @@ class _Links(NamedTuple):
     """The content of a list of links."""
 
     links: list[tuple[str, str, str]]
-    """The two nodes and the weight of each link; the weight is empty if there is none."""
+    """The two nodes and the weight of each link. The weight is an empty string if there is none."""
     has_named_ends: bool
     unused_column: str
-    """The name of a third column of numbers, if that name is not one of weights."""
+    """The name of a third column of numbers, if that name does not suggest weights."""
 
 
 def _links(rows: Rows, separator: str, choices: Choices) -> _Links:
-    """Return the links of a table that is no matrix."""
-    top = _header(rows) if choices.header is None else 0 if choices.header else None
-    body = rows if top is None else rows[top + 1 :]
-    source, target, weight = (0, 1, 2) if top is None else _columns(rows[top], body)
-    if top is not None and "weight" in (_word(rows[top][source]), _word(rows[top][target])):
+    """Return the links in a table that is not a matrix. Raise ValueError for a row that is no link."""
+    header_index = _header(rows) if choices.header is None else 0 if choices.header else None
+    body = rows if header_index is None else rows[header_index + 1 :]
+    source_column, target_column, weight_column = (
+        (0, 1, 2) if header_index is None else _columns(rows[header_index], body)
+    )
+    if header_index is not None and "weight" in (
+        _word(rows[header_index][source_column]),
+        _word(rows[header_index][target_column]),
+    ):
         raise ValueError("it has weights and one column of nodes, and a link needs two")
-    header = [] if top is None else rows[top]
-    has_named_ends = bool(header) and _word(header[source]) in SOURCES - {"node1"} and _word(header[target]) in TARGETS
+    header = [] if header_index is None else rows[header_index]
+    has_named_ends = (
+        bool(header) and _word(header[source_column]) in SOURCES - {"node1"} and _word(header[target_column]) in TARGETS
+    )
     unused_column = ""
-    if choices.by_names and header and weight >= 0:
-        word = _word(header[weight])
+    if choices.by_names and header and weight_column >= 0:
+        word = _word(header[weight_column])
         if not (word in WEIGHTS or _COUPLING.fullmatch(word)):
-            unused_column = header[weight]
-            weight = -1
-    if choices.strict and top is not None:
-        _check_columns(rows[top], body, (source, target), choices)
-        if not rows[top][-1] and len(rows[top]) == 3 and rows[top][0].isdecimal():
-            weight = 2  # The first line counts the nodes and links.
+            unused_column = header[weight_column]
+            weight_column = -1
+    if choices.strict and header_index is not None:
+        _check_columns(rows[header_index], body, (source_column, target_column), choices)
+        if not rows[header_index][-1] and len(rows[header_index]) == 3 and rows[header_index][0].isdecimal():
+            weight_column = 2  # The first line counts the nodes and links.
     links = list[tuple[str, str, str]]()
     for number, row in enumerate(body):
-        u, v, w = (row[column] if 0 <= column < len(row) else "" for column in (source, target, weight))
-        total = number == len(body) - 1 and not v and folded(u) in ("total", "sum")
-        if (top is not None and (not (u or v) or row == rows[top])) or total:
-            continue  # units, or a header again
-        if not (u and v) or (top is None and any(row[3:])):
+        u, v, w = (
+            row[column] if 0 <= column < len(row) else "" for column in (source_column, target_column, weight_column)
+        )
+        is_total_row = number == len(body) - 1 and not v and folded(u) in ("total", "sum")
+        if (header_index is not None and (not (u or v) or row == rows[header_index])) or is_total_row:
+            continue  # This row has units or a total, or repeats the header.
+        if not (u and v) or (header_index is None and any(row[3:])):
             line = " ".join(filter(None, row))
             raise ValueError(f"line {line[:200]!r} is not two nodes and optionally a weight; a header may name more")
         links.append((u, v, w))
-    if choices.strict and top is None and links:
+    if choices.strict and header_index is None and links:
         if choices.header is None:
             check_sizes(body)
         if choices.form == "auto":
             check_bare_rows(body)
-    ends = {node for link in links for node in link[:2]}
-    # numpy and spreadsheets write the node 1 as 1.0 or 1E+00
-    if all(_WHOLE.fullmatch(node) and float(node).is_integer() for node in ends):
-        same = {node: node if node.isascii() and node.isdigit() else str(int(float(node))) for node in ends}
-        links = [(same[u], same[v], w) for u, v, w in links]
+    nodes = {node for link in links for node in link[:2]}
+    # NumPy and spreadsheets write the node 1 as 1.0 or 1E+00.
+    if all(_WHOLE.fullmatch(node) and float(node).is_integer() for node in nodes):
+        integer_names = {node: node if node.isascii() and node.isdigit() else str(int(float(node))) for node in nodes}
+        links = [(integer_names[u], integer_names[v], w) for u, v, w in links]
     weights = _numbers([w for _, _, w in links], separator)
     return _Links([(u, v, w) for (u, v, _), w in zip(links, weights, strict=True)], has_named_ends, unused_column)
 
@@ -426,8 +459,8 @@ def _links(rows: Rows, separator: str, choices: Choices) -> _Links:
 def _check_columns(header: Sequence[str], body: Rows, ends: tuple[int, int], choices: Choices) -> None:
     """Raise ValueError if a column that is not read would change the graph."""
     words = [*map(_word, header)]
-    others = [column for column in range(len(header)) if column not in ends]
-    if choices.directed is None and any(row[column].lower() == "directed" for column in others for row in body):
+    extra_columns = [column for column in range(len(header)) if column not in ends]
+    if choices.directed is None and any(row[column].lower() == "directed" for column in extra_columns for row in body):
         raise ValueError("a column calls its links directed; give directed=true or directed=false")
     if choices.form != "auto":
         return
@@ -440,62 +473,71 @@ def _check_columns(header: Sequence[str], body: Rows, ends: tuple[int, int], cho
         if choices.header is None:
             check_header(header, body)
         is_numbered = _INDEX.fullmatch(words[0]) and all(row[0].isdecimal() for row in body)
-        check_other_columns(header, body, ends, [column for column in others if column or not is_numbered])
+        check_other_columns(header, body, ends, [column for column in extra_columns if column or not is_numbered])
 
 
 def _header(rows: Rows) -> int | None:
-    """Return which row names the columns; None if the first one is a link."""
+    """Return the index of the row that names the columns, or None if the first row is a link."""
     if len(rows) < 2 or len(rows[0]) < 2:
         return None
     for index, row in enumerate(rows[:20]):
         words = {*map(_word, row)}
-        later = {cell for other in rows[index + 1 :] if other != row for cell in other[:3]}
-        if words & SOURCES and words & TARGETS and not later & {*row[:2]} - {""}:
+        later_cells = {cell for later_row in rows[index + 1 :] if later_row != row for cell in later_row[:3]}
+        if words & SOURCES and words & TARGETS and not later_cells & {*row[:2]} - {""}:
             return index
-    top = next((index for index, row in enumerate(rows[:20]) if all(row[1:2]) and (row[0] or all(row[1:]))), 0)
-    first, below = rows[top], rows[top + 1 :]
-    others = {cell for row in below for cell in row[:2]}
-    if not below or any(
-        kind_of(cell) == Kind.TEXT and kind_of(under) in NUMBERS
-        for cell, under in zip(first[2:], below[0][2:], strict=True)
+    header_index = next((index for index, row in enumerate(rows[:20]) if all(row[1:2]) and (row[0] or all(row[1:]))), 0)
+    candidate, later_rows = rows[header_index], rows[header_index + 1 :]
+    later_nodes = {cell for row in later_rows for cell in row[:2]}
+    if not later_rows or any(
+        kind_of(cell) == Kind.TEXT and kind_of(cell_below) in NUMBERS
+        for cell, cell_below in zip(candidate[2:], later_rows[0][2:], strict=True)
     ):
-        return top if below and not others & {*first[:2]} - {""} else None
-    if not first[0] or (first == [*map(str, range(len(first)))] and len(first) > 3):
-        return top
-    if others & {*first[:2]} or any(kind_of(cell) in NUMBERS for cell in first):
+        return header_index if later_rows and not later_nodes & {*candidate[:2]} - {""} else None
+    if not candidate[0] or (candidate == [*map(str, range(len(candidate)))] and len(candidate) > 3):
+        return header_index
+    if later_nodes & {*candidate[:2]} or any(kind_of(cell) in NUMBERS for cell in candidate):
         return None
 
-    def shape(name: str) -> str:
+    def to_name_pattern(name: str) -> str:
         return re.sub(r"\d+", "0", name) if len(name) > 1 else "0" if name.isdigit() else "a"
 
-    # As a link it would be cut off from all others, so it is one only if its nodes are named like theirs.
-    return None if {*map(shape, first[:2])} <= {*map(shape, others)} else top
+    # As a link, the row would be disconnected from the rest. So it is a link only if its names resemble theirs.
+    return None if {*map(to_name_pattern, candidate[:2])} <= {*map(to_name_pattern, later_nodes)} else header_index
 
 
 def _columns(header: Sequence[str], body: Rows) -> tuple[int, int, int]:
-    """Return the columns of source, target and weight; -1 if there is no weight."""
+    """Return the indices of the columns of source, target and weight. The last is -1 if there is no weight."""
     words = [*map(_word, header)]
-    free = [column for column in range(len(words)) if len(words) == 2 or column or not _INDEX.fullmatch(words[0])]
-    weight = next((column for column in free if words[column] in WEIGHTS and len(free) > 2), -1)
-    free = [column for column in free if column != weight]
+    candidates = [column for column in range(len(words)) if len(words) == 2 or column or not _INDEX.fullmatch(words[0])]
+    weight = next((column for column in candidates if words[column] in WEIGHTS and len(candidates) > 2), -1)
+    candidates = [column for column in candidates if column != weight]
 
-    def find(known: frozenset[str]) -> int | None:
-        exact = (column for column in free if words[column] in known)
-        partly = (column for column in free if known - {*"uvij"} & {*re.split(r"[\W_]+", header[column].lower())})
-        return next(exact, next(partly, None))
+    def find_column(keywords: frozenset[str]) -> int | None:
+        exact_matches = (column for column in candidates if words[column] in keywords)
+        partial_matches = (
+            column for column in candidates if keywords - {*"uvij"} & {*re.split(r"[\W_]+", header[column].lower())}
+        )
+        return next(exact_matches, next(partial_matches, None))
 
-    source, target = find(SOURCES), find(TARGETS)
+    source, target = find_column(SOURCES), find_column(TARGETS)
     if source is None or target is None or source == target:
-        # The two ends are the neighbouring columns that have most values in common, or names with one stem.
-        def fit(index: int) -> tuple[bool, bool]:
-            one, other = ({row[column] for row in body} for column in free[index : index + 2])
-            stem = len(words[free[index]]) > 1 and words[free[index]][:-1] == words[free[index + 1]][:-1]
-            return stem, stem or bool(one & other)
+        # The ends are two adjacent columns whose names have the same stem, or else that share a value.
+        def score_column_pair(index: int) -> tuple[bool, bool]:
+            left_cells, right_cells = ({row[column] for row in body} for column in candidates[index : index + 2])
+            has_same_stem = (
+                len(words[candidates[index]]) > 1 and words[candidates[index]][:-1] == words[candidates[index + 1]][:-1]
+            )
+            return has_same_stem, has_same_stem or bool(left_cells & right_cells)
 
-        index = max(range(len(free) - 1), key=fit)
-        source, target = free[index : index + 2]
-    rest = [column for column in free if column not in (source, target)]
-    if weight < 0 and len(rest) == 1 and rest[0] > target and not _UNUSED.fullmatch(words[rest[0]]):
-        kinds = {kind_of(row[rest[0]]) for row in body} - {*GAPS}
-        weight = rest[0] if kinds & {*NUMBERS} else -1
+        index = max(range(len(candidates) - 1), key=score_column_pair)
+        source, target = candidates[index : index + 2]
+    extra_columns = [column for column in candidates if column not in (source, target)]
+    if (
+        weight < 0
+        and len(extra_columns) == 1
+        and extra_columns[0] > target
+        and not _UNUSED.fullmatch(words[extra_columns[0]])
+    ):
+        kinds = {kind_of(row[extra_columns[0]]) for row in body} - {*GAPS}
+        weight = extra_columns[0] if kinds & {*NUMBERS} else -1
     return source, target, weight

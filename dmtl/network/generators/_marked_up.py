@@ -1,4 +1,4 @@
-"""Graphs in GML, GraphML and GEXF. networkx parses them, once the attributes that dmtl does not use are gone."""
+"""Readers of GML, GraphML and GEXF, which remove unused attributes and let networkx parse the rest."""
 
 from __future__ import annotations
 
@@ -25,58 +25,59 @@ _GML_TOKEN = re.compile(r'"[^"]*"|#[^\n]*|[][]|[^\s"\][]+')
 
 
 def from_gml(source: str, text: str, choices: Choices) -> Any:
-    """Read GML, in which links may repeat."""
+    """Return the graph in a GML text, in which links may repeat."""
     NODES.check(source, len(re.findall(r"node\s*\[", text)))
     check_nesting(source, text)
-    tokens, kept = (match[0] for match in _GML_TOKEN.finditer(text) if match[0][0] != "#"), list[str]()
+    tokens, gml_lines = (match[0] for match in _GML_TOKEN.finditer(text) if match[0][0] != "#"), list[str]()
     for key in tokens:
         value = "" if key == "]" else next(tokens, "")
         if key in _NAMES and not value.startswith(('"', "[")):
             value = f'"{value}"'
         if key == "]" or (key in _GML_USED and not key.startswith("_")):
             entry = f"{key} {' '.join(value.splitlines())}"
-            kept.append(f"{entry} multigraph 1" if key == "graph" else entry)
+            gml_lines.append(f"{entry} multigraph 1" if key == "graph" else entry)
             continue
         depth = int(value == "[")
         while depth and (token := next(tokens, "")):
             depth += (token == "[") - (token == "]")
-    graph = nx.parse_gml([line.encode("ascii", "xmlcharrefreplace").decode() for line in kept], label=None)
+    graph = nx.parse_gml([line.encode("ascii", "xmlcharrefreplace").decode() for line in gml_lines], label=None)
     if choices.strict:
         choose_names(graph, choices)
     return graph
 
 
 def choose_names(graph: Any, choices: Choices) -> None:
-    """Label the nodes by an attribute such as "name", if their labels or identifiers only count them.
+    """Label the nodes by an attribute such as "name" if their labels or identifiers are only running numbers.
 
-    All other ways to name the nodes are kept as the graph's "aliases", since the tasks may go by any of them.
+    All other namings of the nodes are stored as the graph's "aliases", since the names of the tasks may match any of
+    them.
     """
     labels = {node: str(node if label is None else label) for node, label in graph.nodes(data="label")}
     attributes = [{node: str(name) for node, name in nx.get_node_attributes(graph, key).items()} for key in _NAMES]
     namings = [labels | names for names in attributes if len({*names.values()} - {""}) > 1]
     namings = [names for names in namings if len({*names.values()}) == len(graph)]
     numbers = {label.removeprefix("n") for label in labels.values()}
-    only_count = any(numbers == {*map(str, range(start, start + len(graph)))} for start in (0, 1))
-    chosen = namings[0] if namings and only_count else labels
-    nx.set_node_attributes(graph, chosen, "label")
+    are_running_numbers = any(numbers == {*map(str, range(start, start + len(graph)))} for start in (0, 1))
+    node_names = namings[0] if namings and are_running_numbers else labels
+    nx.set_node_attributes(graph, node_names, "label")
     are_words = all(isinstance(node, str) and not node.isdecimal() for node in graph)
     are_names = are_words or (choices.by_names and not are_counted([*map(str, graph)]))
     identifiers = [{node: str(node) for node in graph}] if are_names else []
-    graph.graph["aliases"] = [names for names in (labels, *namings, *identifiers) if names != chosen]
+    graph.graph["aliases"] = [names for names in (labels, *namings, *identifiers) if names != node_names]
 
 
 def check_declared(nodes: Sequence[str], ends: Iterable[str]) -> None:
-    """Raise ValueError if a file declares a node twice, or declares some and links to another."""
+    """Raise ValueError if a file declares a node twice, or declares nodes and has a link to an undeclared one."""
     counts = Counter(nodes)
     for node, count in counts.most_common(1):
         if count > 1:
             raise ValueError(f"it declares the node {node[:60]} twice")
-        if stranger := next((end for end in ends if end not in counts), ""):
-            raise ValueError(f"a link names the node {stranger[:60]}, which is not among its nodes")
+        if undeclared_node := next((end for end in ends if end not in counts), ""):
+            raise ValueError(f"a link names the node {undeclared_node[:60]}, which is not among its nodes")
 
 
 def _check_elements(root: Any, graph: Any) -> None:
-    """Raise ValueError unless an XML file has one graph, all of whose nodes were read."""
+    """Raise ValueError unless an XML file has exactly one graph, and all its nodes were read."""
     nodes = [repr(element.get("id")) for element in root.iter() if _tag(element) == "node"]
     if sum(_tag(element) == "graph" for element in root) > 1 or len(graph) < len({*nodes}):
         raise ValueError("it has several graphs, or one inside another")
@@ -84,41 +85,45 @@ def _check_elements(root: Any, graph: Any) -> None:
 
 
 def _tree(source: str, text: str) -> Any:
-    """Return the root of an XML text."""
+    """Return the root element of an XML text. Raise ConfigError if it has too many nodes or is nested too deeply."""
     NODES.check(source, len(re.findall(r"<(?:\w+:)?node[\s>]", text)))
     parser: Any = ElementTree.XMLPullParser(("start", "end"))
-    depth, most, root, ends = 0, NESTING.most, None, set[str]()
+    depth, max_depth, root, link_ends = 0, NESTING.most, None, set[str]()
     text = text.lstrip()
     for start in range(0, len(text), 2**16):
         parser.feed(text[start : start + 2**16])
         for event, element in parser.read_events():
             root, depth = element if root is None else root, depth + (1 if event == "start" else -1)
-            if depth > most:
+            if depth > max_depth:
                 NESTING.check(source, depth)
-            if event == "start" and "target" in element.attrib:  # a link may name nodes that are not declared
-                ends.update((element.get("source"), element.get("target")))
-        NODES.check(source, len(ends))
+            if event == "start" and "target" in element.attrib:  # A link may name undeclared nodes.
+                link_ends.update((element.get("source"), element.get("target")))
+        NODES.check(source, len(link_ends))
     parser.close()
     return root
 
 
 def _tag(element: Any) -> str:
+    """Return the tag of an XML element without its namespace."""
     return str(element.tag).rpartition("}")[2]
 
 
 def from_graphml(source: str, text: str, choices: Choices) -> Any:
-    """Read GraphML; the labels of yEd are among its graphics."""
+    """Return the graph in a GraphML text. The graphics of nodes are read too, because yEd stores labels there."""
     root = _tree(source, text)
-    keys = [one for one in root if _tag(one) == "key"]
-    kept = {key.get("id") for key in keys if key.get("attr.name") in USED or key.get("yfiles.type") == "nodegraphics"}
+    keys = [child for child in root if _tag(child) == "key"]
+    used_key_ids = {
+        key.get("id") for key in keys if key.get("attr.name") in USED or key.get("yfiles.type") == "nodegraphics"
+    }
     for key in keys:
         key.set("attr.type", "string")
     for parent in root.iter():
-        named = {"key": "id", "data": "key"}
+        id_attributes = {"key": "id", "data": "key"}
         parent[:] = [
-            one
-            for one in parent
-            if _tag(one) != "port" and (_tag(one) not in named or one.get(named[_tag(one)]) in kept)
+            child
+            for child in parent
+            if _tag(child) != "port"
+            and (_tag(child) not in id_attributes or child.get(id_attributes[_tag(child)]) in used_key_ids)
         ]
     if "}" not in root.tag:
         root.set("xmlns", "http://graphml.graphdrawing.org/xmlns")
@@ -126,10 +131,10 @@ def from_graphml(source: str, text: str, choices: Choices) -> Any:
     if not choices.strict:
         return graph
     _check_elements(root, graph)
-    if default := graph.graph.get("edge_default", {}).get("weight"):
+    if default_weight := graph.graph.get("edge_default", {}).get("weight"):
         for _, _, attributes in graph.edges(data=True):
-            attributes.setdefault("weight", default)
-    if "<!-- Created by igraph -->" in text:  # It writes the numbers of its vertices as n0, n1 and so on.
+            attributes.setdefault("weight", default_weight)
+    if "<!-- Created by igraph -->" in text:  # igraph writes vertex numbers as n0, n1 and so on.
         for node, attributes in graph.nodes(data=True):
             attributes.setdefault("label", node.removeprefix("n"))
     choose_names(graph, choices)
@@ -137,19 +142,21 @@ def from_graphml(source: str, text: str, choices: Choices) -> Any:
 
 
 def from_gexf(source: str, text: str, choices: Choices) -> Any:
-    """Read GEXF, without its times and its looks."""
+    """Return the graph in a GEXF text, ignoring its time stamps and visual attributes."""
     root = _tree(source, text)
-    kept = {one.get("id") for one in root.iter() if _tag(one) == "attribute" and one.get("title") in USED}
-    named = {"attribute": "id", "attvalue": "for"}
+    used_attribute_ids = {
+        element.get("id") for element in root.iter() if _tag(element) == "attribute" and element.get("title") in USED
+    }
+    id_attributes = {"attribute": "id", "attvalue": "for"}
     for parent in root.iter():
         parent[:] = [
-            one
-            for one in parent
-            if _tag(one) in ("graph", "nodes", "node", "edges", "edge", "attributes", "attvalues")
-            or (_tag(one) in named and one.get(named[_tag(one)]) in kept)
+            element
+            for element in parent
+            if _tag(element) in ("graph", "nodes", "node", "edges", "edge", "attributes", "attvalues")
+            or (_tag(element) in id_attributes and element.get(id_attributes[_tag(element)]) in used_attribute_ids)
         ]
-        for time in ("start", "end", "timeformat"):
-            parent.attrib.pop(time, None)
+        for time_attribute in ("start", "end", "timeformat"):
+            parent.attrib.pop(time_attribute, None)
         if _tag(parent) == "attribute":
             parent.set("type", "string")
     graph = nx.read_gexf(BytesIO(ElementTree.tostring(root)))

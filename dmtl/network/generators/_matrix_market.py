@@ -1,4 +1,4 @@
-"""Graphs in the format of Matrix Market: a banner, the size of a square matrix, and exactly the declared entries.
+"""The reader of Matrix Market files, which have a banner, the size of a square matrix, and the declared entries.
 
 The matrix is the one that SciPy reads, so repeated entries add up and a stored zero is no link. Nodes count from 1.
 """
@@ -28,31 +28,31 @@ _Entries = Mapping[tuple[int, int], float]
 
 
 def has_banner(text: str) -> bool:
-    """Return whether a text claims to be in this format."""
+    """Return whether a text begins with the banner of Matrix Market."""
     return bool(re.match(r"\s*%%?matrixmarket", text, re.IGNORECASE))
 
 
 def from_matrix_market(source: str, text: str, directed: bool | None) -> Any:
-    """Return the graph in a text; raise ValueError with the line that does not fit."""
-    first = next(list_lines(text, ""))
-    if not (banner := _BANNER.fullmatch(first.text.lower())):
-        raise first.refuse("the banner of a real, integer or pattern matrix that is general or symmetric")
+    """Return the graph in a Matrix Market text. Raise ValueError, quoting any line that does not fit."""
+    first_line = next(list_lines(text, ""))
+    if not (banner := _BANNER.fullmatch(first_line.text.lower())):
+        raise first_line.refuse("the banner of a real, integer or pattern matrix that is general or symmetric")
     is_sparse = banner[1] == "coordinate"
     has_weights = banner[2] != "pattern"
     is_symmetric = banner[3] == "symmetric"
     lines = list_lines(text, "%#")
-    head = next(lines, first)
-    if not (shape := re.fullmatch(r"(\d{1,18})\s+\1" + r"\s+(\d{1,18})" * is_sparse, head.text)):
-        raise head.refuse("the size of a square matrix" + " and the number of its entries" * is_sparse)
+    size_line = next(lines, first_line)
+    if not (shape := re.fullmatch(r"(\d{1,18})\s+\1" + r"\s+(\d{1,18})" * is_sparse, size_line.text)):
+        raise size_line.refuse("the size of a square matrix" + " and the number of its entries" * is_sparse)
     size = int(shape[1])
     NODES.check(source, size)
     body = [*lines]
-    count = int(shape[2]) if is_sparse else size * (size + 1) // 2 if is_symmetric else size * size
-    if len(body) != count:
-        raise ValueError(f"it has {len(body):,} entries, and line {head.number} asks for {count:,}")
-    listed = _read_sparse(body, size, has_weights) if is_sparse else _read_dense(body, size, is_symmetric)
+    entry_count = int(shape[2]) if is_sparse else size * (size + 1) // 2 if is_symmetric else size * size
+    if len(body) != entry_count:
+        raise ValueError(f"it has {len(body):,} entries, and line {size_line.number} asks for {entry_count:,}")
+    entries = _read_sparse(body, size, has_weights) if is_sparse else _read_dense(body, size, is_symmetric)
     sums = defaultdict[tuple[int, int], float](float)
-    for row, column, value in listed:
+    for row, column, value in entries:
         for position in dict.fromkeys([(row, column), (column, row)] if is_symmetric else [(row, column)]):
             sums[position] = sums[position] + value if has_weights else 1.0
     return _build_graph({position: value for position, value in sums.items() if value}, size, has_weights, directed)
@@ -78,6 +78,7 @@ def _read_dense(lines: Sequence[Line], size: int, is_symmetric: bool) -> Iterato
 
 
 def _build_graph(entries: _Entries, size: int, has_weights: bool, directed: bool | None) -> Any:
+    """Return the graph of the non-zero entries. If ``directed`` is None, asymmetry makes the graph directed."""
     is_mixing = _is_mixing(entries, size)
     if directed is None:
         if len({row < column for row, column in entries if row != column}) == 1:
@@ -95,7 +96,7 @@ def _build_graph(entries: _Entries, size: int, has_weights: bool, directed: bool
 
 
 def _is_mixing(entries: _Entries, size: int) -> bool:
-    """Return whether fractions sum to 1 in all rows or in all columns, as nearly as those with two decimals do."""
+    """Return whether a matrix has fractions, and its rows or its columns sum to 1 within the error of two decimals."""
     values = [*entries.values()]
     totals = (np.bincount(nodes, values, size + 1)[1:] for nodes in zip(*entries, strict=True))
     return any(value % 1 for value in values) and any(np.allclose(sums, 1, atol=0.02) for sums in totals)

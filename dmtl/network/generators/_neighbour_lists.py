@@ -1,7 +1,7 @@
-"""Graphs as lists of neighbours.
+"""The reader of adjacency lists, which give the neighbours of each node.
 
-A line is a node, optionally a colon, and its neighbours. If the file has commas, semicolons, bars or tabs, these divide
-the names, which may then hold blanks; otherwise blanks do. Any name may be in quotes.
+A line is a node, optionally a colon, and its neighbours. If the file has commas, semicolons, bars or tabs, these
+separate the names, which may then contain blanks. Otherwise blanks separate the names. Any name may be in quotes.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _BETWEEN_SIGNS = re.compile(r'"[^"]*"|[^\s,;|"][^\t,;|"]*')
 
 
 def from_neighbours(source: str, text: str, choices: Choices) -> Any:
-    """Return the graph in a text, which may also be a matrix; raise ValueError for any other form."""
+    """Return the graph in a text with lists of neighbours or a matrix. Raise ValueError for any other form."""
     if choices.strict:
         rows = _split_lines(source, [*list_lines(text, "#%")])
     else:
@@ -41,20 +41,24 @@ def from_neighbours(source: str, text: str, choices: Choices) -> Any:
         rows = [re.sub(r"[,;]|:(?!\S)", " ", line).split() for line in lines]
     heads = {row[0] for row in rows if row}
     has_repeats = any(len({*row}) < len(row) for row in rows)
-    has_strangers = not heads.issuperset(cell for row in rows for cell in row)
-    if choices.form == "auto" and (has_repeats or has_strangers or len(heads) < len(rows)):
+    has_nodes_without_line = not heads.issuperset(cell for row in rows for cell in row)
+    if choices.form == "auto" and (has_repeats or has_nodes_without_line or len(heads) < len(rows)):
         if len({*map(len, rows[1:])}) == 1:
             with suppress(ValueError):
                 if "mixing" in (graph := from_text(source, text, choices)).graph:  # Only a matrix has this attribute.
                     return graph
         has_weights = any(re.fullmatch(r"\d+\.\d+(e.\d+)?|\{.*", cell) for row in rows for cell in {*row} - heads)
-        if has_weights or (len(heads) < len(rows) and max(map(len, rows)) > 2) or (has_repeats and has_strangers):
+        if (
+            has_weights
+            or (len(heads) < len(rows) and max(map(len, rows)) > 2)
+            or (has_repeats and has_nodes_without_line)
+        ):
             raise ValueError("its lines may be no lists of neighbours; give form=neighbours, form=matrix or form=links")
     return from_neighbour_rows([*filter(None, rows)], choices, text)
 
 
 def from_neighbour_rows(rows: Rows, choices: Choices, text: str = "") -> Any:
-    """Return the graph of rows that each have a node and its neighbours."""
+    """Return the graph in rows that each consist of a node and its neighbours."""
     if choices.strict and rows:
         rows = rows[_count_header_rows(rows) if choices.header is None else int(choices.header) :]
         rows = [row[1:] for row in rows if row[1:]] if choices.has_index else rows
@@ -68,50 +72,54 @@ def from_neighbour_rows(rows: Rows, choices: Choices, text: str = "") -> Any:
 
 
 def _collect_rows(source: str, rows: Iterable[Iterable[str]]) -> Rows:
-    """Return the rows; raise ConfigError as soon as they have too many nodes."""
+    """Return the rows as lists. Raise ConfigError as soon as they have too many nodes."""
     nodes = set[str]()
-    most = NODES.most
-    collected: Rows = []
+    max_nodes = NODES.most
+    node_lists: Rows = []
     for row in rows:
-        collected.append([])
+        node_lists.append([])
         for node in row:
             nodes.add(node)
-            collected[-1].append(node)
-            if len(nodes) > most:
+            node_lists[-1].append(node)
+            if len(nodes) > max_nodes:
                 NODES.check(source, len(nodes))
-    return collected
+    return node_lists
 
 
 def _split_lines(source: str, lines: Sequence[Line]) -> Rows:
-    bare = [re.sub(r"\s#\D.*", "", _QUOTED.sub("name", line.text)) for line in lines]
-    has_signs = any(re.search(r"[,;|]|[^:]\t", line.rstrip(",;")) for line in bare)
-    blanks_divide = not has_signs or all(re.fullmatch(r"[\d\s,;|:]*", line) for line in bare)
-    has_tight_colons = all(re.fullmatch(r"[^\s,;:]+:[^:]*", line) for line in bare)
-    has_colons = has_tight_colons or any(re.search(r":(\s|$)", line) for line in bare)
+    """Return the names in each line, after detecting the separator and the use of colons from all lines."""
+    unquoted_lines = [re.sub(r"\s#\D.*", "", _QUOTED.sub("name", line.text)) for line in lines]
+    has_delimiters = any(re.search(r"[,;|]|[^:]\t", line.rstrip(",;")) for line in unquoted_lines)
+    is_blank_separated = not has_delimiters or all(re.fullmatch(r"[\d\s,;|:]*", line) for line in unquoted_lines)
+    has_tight_colons = all(re.fullmatch(r"[^\s,;:]+:[^:]*", line) for line in unquoted_lines)
+    has_colons = has_tight_colons or any(re.search(r":(\s|$)", line) for line in unquoted_lines)
 
-    def split(line: Line) -> Iterable[str]:
-        text = strip_comment(line.text, blanks_divide)
+    def split_line(line: Line) -> Iterable[str]:
+        text = strip_comment(line.text, is_blank_separated)
         if text.count('"') % 2:
             raise line.refuse("complete: it has a quote that is not closed")
         head = _HEAD.match(text) if has_colons else None
-        names = (_BETWEEN_BLANKS if blanks_divide else _BETWEEN_SIGNS).findall(text, head.end() if head else 0)
+        names = (_BETWEEN_BLANKS if is_blank_separated else _BETWEEN_SIGNS).findall(text, head.end() if head else 0)
         if names and text.startswith((",", ";", "|")) and line is not lines[0]:
             raise line.refuse("a node and its neighbours: its first cell is empty")
         if has_colons and not head and len(names) > 1:
             raise line.refuse("a node, a colon and its neighbours, as other lines are")
         return filter(None, (tidy(name.strip('"')) for name in ([head[1] or head[2]] if head else []) + names))
 
-    return _collect_rows(source, map(split, lines))
+    return _collect_rows(source, map(split_line, lines))
 
 
 def _count_header_rows(rows: Rows) -> int:
-    """Return the number of rows up to a header, which has no name in common with the lists below it."""
+    """Return the number of rows up to and including the header, or 0 if there is no header.
+
+    A header has no name in common with the lists below it.
+    """
     last_rows = {cell: number for number, row in enumerate(rows) for cell in row}
     for number, row in enumerate(rows[:-1]):
         if any(last_rows[cell] > number for cell in row):
             break
-        names_ends = len(row) == 2 and row[0].lower() in SOURCES and row[1].lower() in TARGETS
-        if names_ends or (row[1:] and all(map(NEIGHBOUR.search, row[1:]))):
+        is_link_header = len(row) == 2 and row[0].lower() in SOURCES and row[1].lower() in TARGETS
+        if is_link_header or (row[1:] and all(map(NEIGHBOUR.search, row[1:]))):
             return number + 1
         words = re.split(r"[\s,;:()\[\]]+", " ".join(row))
         if row[1:] and not number and not any(last_rows.get(word) for word in words):
@@ -120,21 +128,24 @@ def _count_header_rows(rows: Rows) -> int:
 
 
 def _expand_cells(rows: Rows) -> Rows:
-    """Return rows in which a cell that lists nodes is these nodes, and 1.0, as pandas writes beside gaps, is 1."""
+    """Return the rows with each cell that lists several nodes split into these nodes.
+
+    The node 1.0, as pandas writes 1 in a column with missing values, becomes 1.
+    """
     heads = {row[0] for row in rows}
 
-    def expand(cell: str) -> list[str]:
+    def expand_cell(cell: str) -> list[str]:
         if cell not in heads:
             for names in ([cell.removesuffix(".0")], re.split(r" ?[,;|] ?", cell), cell.split()):
                 if heads.issuperset(names):
                     return names
         return [cell]
 
-    return [[name for cell in row for name in expand(cell)] for row in rows]
+    return [[name for cell in row for name in expand_cell(cell)] for row in rows]
 
 
 def _check_rows(rows: Rows, choices: Choices, text: str) -> None:
-    """Raise ValueError if some names are rather weights, counts or padding."""
+    """Raise ValueError if some names of nodes are more likely to be weights, counts or padding."""
     nodes = dict.fromkeys(cell for row in rows for cell in row)
     heads = {row[0] for row in rows}
     neighbours = {cell for row in rows for cell in row[1:]}

@@ -1,6 +1,6 @@
-"""Read graphs of networkx and adjacency matrices by the rules for graph files.
+"""The conversion of networkx graphs and adjacency matrices, by the same rules as for graph files.
 
-Unlike a file, a graph of networkx keeps its other attributes, because the user's mixing weights may depend on them.
+Unlike a file, a networkx graph keeps its other attributes, because the user's mixing weights may depend on them.
 """
 
 from __future__ import annotations
@@ -26,29 +26,29 @@ __all__ = ["convert_matrix", "number_graph", "spell_node"]
 _ASK_FOR_DIGRAPH = "make it symmetric, or give networkx.DiGraph(matrix) for links from rows to columns"
 
 
-def number_graph(given: nx.Graph | nx.DiGraph) -> nx.Graph | nx.DiGraph:
+def number_graph(user_graph: nx.Graph | nx.DiGraph) -> nx.Graph | nx.DiGraph:
     """Return the graph on the nodes 0 to n - 1, without repeated links, and with the names of the nodes as labels."""
-    graph = _merge_links(given) if given.is_multigraph() else given.copy()
+    graph = _merge_links(user_graph) if user_graph.is_multigraph() else user_graph.copy()
     identifiers = order_labels({node: spell_node(node) for node in graph})
     are_ranks = set(graph) == set(range(len(graph)))
     for node, attributes in graph.nodes(data=True):
         attributes.setdefault("label", identifiers[node])
     choose_names(graph, Choices())
-    if are_ranks and not graph.graph["aliases"] and not given.is_multigraph():
-        return given
+    if are_ranks and not graph.graph["aliases"] and not user_graph.is_multigraph():
+        return user_graph
     if not are_ranks:
         graph.graph["aliases"].append(identifiers)
     return renumber(graph, [*identifiers])
 
 
 def spell_node(node: object) -> str:
-    """Return the name of a node. pandas turns whole numbers into floats when it reads them beside weights."""
+    """Return the name of a node as text, without the ".0" that pandas adds to whole numbers beside weights."""
     return str(node).removesuffix(".0") if isinstance(node, Real) else str(node)
 
 
-def convert_matrix(given: Any) -> nx.Graph:
-    """Return the graph of an array, a sparse matrix or a data frame. Raises ConfigError for a mistake."""
-    cells = np.asarray(given.toarray() if hasattr(given, "toarray") else given)
+def convert_matrix(adjacency: Any) -> nx.Graph:
+    """Return the graph of an array, a sparse matrix or a data frame. Raise ConfigError if it is no adjacency matrix."""
+    cells = np.asarray(adjacency.toarray() if hasattr(adjacency, "toarray") else adjacency)
     if cells.ndim != 2 or cells.shape[0] != cells.shape[1] or not cells.size:
         raise ConfigError(
             f"topology has the shape {cells.shape}, and an adjacency matrix is square. Put the names of a data frame's "
@@ -58,7 +58,7 @@ def convert_matrix(given: Any) -> nx.Graph:
         matrix: Mat = cells.astype(np.float64)
     except (TypeError, ValueError):
         raise ConfigError("topology has entries that are not numbers. Give 0 for no link, or else a weight.") from None
-    names, matrix = _name_rows(given, matrix)
+    names, matrix = _name_rows(adjacency, matrix)
     np.fill_diagonal(matrix, np.nan_to_num(matrix.diagonal()))
     for row, column in np.argwhere(matrix != 0).tolist():
         if row != column:
@@ -69,11 +69,11 @@ def convert_matrix(given: Any) -> nx.Graph:
         raise ConfigError(f"topology: {str(error).replace(ASK_DIRECTION, _ASK_FOR_DIGRAPH)}.") from None
 
 
-def _name_rows(given: Any, matrix: Mat) -> tuple[list[str], Mat]:
+def _name_rows(adjacency: Any, matrix: Mat) -> tuple[list[str], Mat]:
     """Return the names of the rows, and the matrix with its columns in the same order."""
     numbers = [*map(str, range(len(matrix)))]
     rows, columns = (
-        [tidy(spell_node(name)) for name in getattr(given, axis, numbers)] for axis in ("index", "columns")
+        [tidy(spell_node(name)) for name in getattr(adjacency, axis, numbers)] for axis in ("index", "columns")
     )
     if {*rows} != {*columns} and numbers in (rows, columns):  # Only one axis has names.
         rows = columns if rows == numbers else rows
@@ -83,13 +83,14 @@ def _name_rows(given: Any, matrix: Mat) -> tuple[list[str], Mat]:
             f"topology has the rows {list_names(rows, 4)} and the columns {list_names(columns, 4)}. Give each node one "
             "row and one column of the same name."
         )
-    index = {name: number for number, name in enumerate(columns)}
-    return rows, matrix[:, [index[name] for name in rows]]
+    column_indices = {name: number for number, name in enumerate(columns)}
+    return rows, matrix[:, [column_indices[name] for name in rows]]
 
 
-def _merge_links(given: Any) -> Any:
-    graph = nx.DiGraph() if given.is_directed() else nx.Graph()
-    graph.graph.update(given.graph)
-    graph.add_nodes_from(given.nodes(data=True))
-    graph.add_edges_from(list_simple_links(given))
+def _merge_links(original_graph: Any) -> Any:
+    """Return a copy of a graph without self-loops, and with only the first of any repeated links."""
+    graph = nx.DiGraph() if original_graph.is_directed() else nx.Graph()
+    graph.graph.update(original_graph.graph)
+    graph.add_nodes_from(original_graph.nodes(data=True))
+    graph.add_edges_from(list_simple_links(original_graph))
     return graph

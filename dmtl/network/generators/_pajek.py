@@ -1,9 +1,9 @@
-"""Graphs in the format of Pajek.
+"""The reader of graphs in the format of Pajek.
 
-A file is an optional ``*Network``, then ``*Vertices N`` with lines ``number [name [looks]]``, and then any number of
+A file is an optional ``*Network``, then ``*Vertices N`` with lines ``number [name [style]]``, and then any number of
 these sections. Lines that begin with % are comments.
 
-* ``*Edges`` or ``*Arcs``, with lines ``number number [weight] [looks]``.
+* ``*Edges`` or ``*Arcs``, with lines ``number number [weight] [style]``.
 * ``*Edgeslist`` or ``*Arcslist``, with lines ``number number ...``.
 * ``*Matrix``, with N lines of N weights.
 
@@ -35,15 +35,15 @@ _Link = tuple[int, int, dict[str, str]]
 
 
 def from_pajek(source: str, text: str, choices: Choices) -> Any:
-    """Return the graph in a text; raise ValueError with the line that does not fit."""
+    """Return the graph in a Pajek text. Raise ValueError, quoting any line that does not fit."""
     if not choices.strict:
-        declared = re.search(r"(?im)^\*vertices +(\d{1,18})", text)
-        NODES.check(source, int(declared[1]) if declared else 0)
+        size_match = re.search(r"(?im)^\*vertices +(\d{1,18})", text)
+        NODES.check(source, int(size_match[1]) if size_match else 0)
         return nx.parse_pajek(text)
     (title, vertices), *sections = _divide_sections(text)
-    if not (declared := _VERTICES.fullmatch(title.text)):
+    if not (size_match := _VERTICES.fullmatch(title.text)):
         raise title.refuse("*Vertices and their number")
-    size = int(declared[1])
+    size = int(size_match[1])
     NODES.check(source, size)
     edges: list[_Link] = []
     arcs: list[_Link] = []
@@ -51,8 +51,8 @@ def from_pajek(source: str, text: str, choices: Choices) -> Any:
         if not (section := _SECTION.fullmatch(title.text)):
             raise title.refuse("one of *Edges, *Arcs, *Edgeslist, *Arcslist and *Matrix")
         kind = section[1].lower()
-        read = _read_matrix if kind == "matrix" else _read_lists if kind.endswith("list") else _read_links
-        (edges if kind.startswith("edges") else arcs).extend(read(lines, size))
+        read_section = _read_matrix if kind == "matrix" else _read_lists if kind.endswith("list") else _read_links
+        (edges if kind.startswith("edges") else arcs).extend(read_section(lines, size))
     graph = nx.MultiDiGraph() if arcs else nx.MultiGraph()
     names = _read_names(vertices, size)
     graph.add_nodes_from((node, {"label": names.get(node) or str(node)}) for node in range(1, size + 1))
@@ -61,6 +61,7 @@ def from_pajek(source: str, text: str, choices: Choices) -> Any:
 
 
 def _divide_sections(text: str) -> list[tuple[Line, list[Line]]]:
+    """Return the title line and the remaining lines of each section."""
     sections: list[tuple[Line, list[Line]]] = []
     for line in list_lines(text, "%"):
         if sections and not line.text.startswith("*"):

@@ -9,11 +9,11 @@ __all__ = ["are_r_defaults", "spell_as_r"]
 
 
 def spell_as_r(name: str) -> str:
-    """Return a name as R's ``make.names`` spells it: 104 becomes X104, and New York becomes New.York."""
+    """Return a name as R's ``make.names`` converts it, so that 104 becomes X104, and New York becomes New.York."""
     prefix = "" if re.match(r"[^\W\d_]|\.(?!\d)", name) else "X"
     return prefix + re.sub(r"[^\w.]", ".", name)
 
 
 def are_r_defaults(names: Sequence[str]) -> bool:
-    """Return whether these are V1, V2, ... or X1, X2, ..., which R writes above columns that have no names."""
+    """Return whether the names are V1, V2, ... or X1, X2, ..., which R gives to unnamed columns."""
     return any(all(name == f"{letter}{number}" for number, name in enumerate(names, 1)) for letter in "VX")

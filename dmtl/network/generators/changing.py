@@ -1,4 +1,4 @@
-"""Graphs that change from round to round by themselves: the union of all links, and the component that selects them."""
+"""Topologies that change every round. Each gives the union of its links and the component that selects from them."""
 
 from __future__ import annotations
 
@@ -28,16 +28,18 @@ class BaseK(GraphGenerator):
     """most neighbours of a rank in a round, at least 1"""
 
     def __post_init__(self) -> None:
-        base_k.BaseK(self.k)  # which checks k
+        base_k.BaseK(self.k)  # The constructor checks k.
 
     @property
     def time_varying(self) -> base_k.BaseK:
-        """The links of each round."""
+        """The component that selects the active links of each round."""
         return base_k.BaseK(self.k)
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph:
         n = size("base-k", ranks)
-        return from_edges(n, (link for each in base_k.sequence(n, self.k) for link in each.links.tolist()))
+        return from_edges(
+            n, (link for round_graph in base_k.sequence(n, self.k) for link in round_graph.links.tolist())
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +47,7 @@ class Epidemic(GraphGenerator):
     """Epidemic learning: in each round each rank sends to s random ranks.
 
     A complete directed graph, of which the time-varying ``epidemic`` selects links: see ``dmtl show epidemic``.
-    With ``known`` it is a sparse random one, for thousands of ranks; that is ours.
+    With ``known`` it is a sparse random one, for thousands of ranks; this option is not in the paper.
     Reference: de Vos, Farhadkhani, Guerraoui, Kermarrec, Pires and Sharma, NeurIPS, 2023.
     """
 
@@ -60,7 +62,7 @@ class Epidemic(GraphGenerator):
 
     @property
     def time_varying(self) -> epidemic.Epidemic:
-        """The links of each round."""
+        """The component that selects the active links of each round."""
         return epidemic.Epidemic(self.s)
 
     def graph(self, ranks: int | None, seed: int) -> nx.DiGraph:
@@ -72,7 +74,7 @@ class Pull(GraphGenerator):
     """Pull-based epidemic learning: in each round each rank receives from s random ranks.
 
     A complete directed graph, of which the time-varying ``pull`` selects links: see ``dmtl show pull``.
-    With ``known`` it is a sparse random one, for thousands of ranks; that is ours.
+    With ``known`` it is a sparse random one, for thousands of ranks; this option is not in the paper.
     Reference: El Mrini, Farhadkhani and Guerraoui, arXiv:2510.08311, 2025.
     """
 
@@ -87,26 +89,35 @@ class Pull(GraphGenerator):
 
     @property
     def time_varying(self) -> epidemic.Pull:
-        """The links of each round."""
+        """The component that selects the active links of each round."""
         return epidemic.Pull(self.s)
 
     def graph(self, ranks: int | None, seed: int) -> nx.DiGraph:
         return _possible("pull", ranks, self.known, seed)
 
 
-def _check_known(name: str, known: int, s: int) -> None:
-    if known and known < max(s, 1):
-        raise ConfigError(f"{name!r} has known={known}. Give at least {max(s, 1)} ranks to draw among, or 0.")
+def _check_known(name: str, candidate_count: int, s: int) -> None:
+    if candidate_count and candidate_count < max(s, 1):
+        raise ConfigError(f"{name!r} has known={candidate_count}. Give at least {max(s, 1)} ranks to draw among, or 0.")
 
 
-def _possible(name: str, ranks: int | None, known: int, seed: int) -> nx.DiGraph:
-    """Return the links that may be drawn: all, or ``known`` from and to each rank."""
+def _possible(name: str, ranks: int | None, candidate_count: int, seed: int) -> nx.DiGraph:
+    """Return the directed graph of all links that a round may draw.
+
+    Each rank has ``candidate_count`` links in each direction. The graph is complete if that number is 0 or at least n -
+    1.
+    """
     n = size(name, ranks)
-    if 0 < known < n - 1:
-        # Ranks sit on a circle in random order, and all reach equally far. The distance 1 connects them.
+    if 0 < candidate_count < n - 1:
+        # The ranks form a circle in random order, and all use the same offsets. The offset 1 keeps them connected.
         rng = stream(seed, Purpose.GRAPH, 0)
-        order, distances = rng.permutation(n).tolist(), [1, *(2 + rng.choice(n - 2, known - 1, replace=False)).tolist()]
-        return from_edges(n, ((order[at], order[(at + far) % n]) for at in range(n) for far in distances), True)
+        order, offsets = (
+            rng.permutation(n).tolist(),
+            [1, *(2 + rng.choice(n - 2, candidate_count - 1, replace=False)).tolist()],
+        )
+        return from_edges(
+            n, ((order[position], order[(position + offset) % n]) for position in range(n) for offset in offsets), True
+        )
     if n * (n - 1) > MOST_LINKS:
         raise ConfigError(f"{name!r} on {n:,} ranks may use {n * (n - 1):,} links. Draw among fewer: {name}:known=32.")
     return from_edges(n, clique(0, n)).to_directed()

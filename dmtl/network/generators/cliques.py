@@ -1,6 +1,6 @@
-"""Cliques with few links between them: hard cases for robust aggregation.
+"""Cliques with few links between them, which are hard cases for robust aggregation.
 
-The worst place of a Byzantine rank is at one of the few links between two cliques. A screen that rejects as many
+The worst position for a Byzantine rank is at one of the few links between two cliques. A screen that rejects as many
 neighbours as a rank has links to the other clique cuts the network in two.
 """
 
@@ -15,33 +15,39 @@ from dmtl.network.generators.common import Edges, RuleGraph, clique, size
 __all__ = ["Barbell", "Dumbbell", "Octopus", "TwoCastles"]
 
 
-def _at_least(name: str, field: str, value: int, least: int) -> None:
-    if value < least:
-        raise ConfigError(f"'{name}' has {field}={value}. {field} is a number of at least {least}: raise it.")
+def _at_least(name: str, field: str, value: int, minimum: int) -> None:
+    if value < minimum:
+        raise ConfigError(f"'{name}' has {field}={value}. {field} is a number of at least {minimum}: raise it.")
 
 
-def _at_most(name: str, field: str, value: int, most: int) -> None:
-    if value > most:
+def _at_most(name: str, field: str, value: int, clique_size: int) -> None:
+    if value > clique_size:
         raise ConfigError(
-            f"'{name}' has {field}={value}, and each of its two cliques has {most} ranks. "
-            f"Lower {field} to {most} or give more ranks."
+            f"'{name}' has {field}={value}, and each of its two cliques has {clique_size} ranks. "
+            f"Lower {field} to {clique_size} or give more ranks."
         )
 
 
-def _parts(name: str, ranks: int | None, parts: int, extra: int = 0) -> int:
-    """Return the size of each of ``parts`` equal parts of all ranks but ``extra``; raise ConfigError if uneven."""
+def _parts(name: str, ranks: int | None, part_count: int, extra_ranks: int = 0) -> int:
+    """Return the size of each of ``part_count`` equal parts, which hold all ranks except ``extra_ranks`` of them.
+
+    Raise ConfigError if the ranks cannot be divided evenly.
+    """
     n = size(name, ranks)
-    each, over = divmod(n - extra, parts)
-    if over or each < 1:
-        low, high = (extra + parts * max(count, 1) for count in (each, each + 1))
-        use = f"{low} or {high}" if low != high else f"{low}"
-        rest = f" and {extra} more" if extra else ""
-        raise ConfigError(f"'{name}' needs {parts} equal parts{rest}, got {n} ranks. Use {use} ranks.")
-    return each
+    part_size, remainder = divmod(n - extra_ranks, part_count)
+    if remainder or part_size < 1:
+        lower_count, higher_count = (extra_ranks + part_count * max(count, 1) for count in (part_size, part_size + 1))
+        suggestion = f"{lower_count} or {higher_count}" if lower_count != higher_count else f"{lower_count}"
+        extra_remark = f" and {extra_ranks} more" if extra_ranks else ""
+        raise ConfigError(
+            f"'{name}' needs {part_count} equal parts{extra_remark}, got {n} ranks. Use {suggestion} ranks."
+        )
+    return part_size
 
 
-def _two_cliques(h: int, between: int = 0) -> list[tuple[int, int]]:
-    return [*clique(0, h), *clique(h + between, 2 * h + between)]
+def _two_cliques(h: int, gap: int = 0) -> list[tuple[int, int]]:
+    """Return the links of two cliques of ``h`` ranks each, with ``gap`` unlinked ranks numbered between them."""
+    return [*clique(0, h), *clique(h + gap, 2 * h + gap)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,5 +135,5 @@ class Barbell(RuleGraph):
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
         h = _parts("barbell", ranks, 2, self.path)
-        between = pairwise(range(h - 1, h + self.path + 1))
-        return 2 * h + self.path, [*_two_cliques(h, self.path), *between]
+        path_links = pairwise(range(h - 1, h + self.path + 1))
+        return 2 * h + self.path, [*_two_cliques(h, self.path), *path_links]

@@ -1,4 +1,4 @@
-"""The base class of graph generators, and what several of them share."""
+"""The base classes of graph generators, and the functions that several generators share."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ __all__ = [
 Edges = Iterable[tuple[int, int]]
 
 MOST_RANKS = 100_000
-"""the largest network that was tried"""
+"""The maximum number of ranks, which is the size of the largest network that was tried."""
 MOST_LINKS = 10_000_000
-"""a graph with so many takes 3 GB"""
+"""The maximum number of links. A graph of this size takes 3 GB."""
 
 
 class GraphGenerator(Component, ABC):
@@ -48,30 +48,33 @@ class GraphGenerator(Component, ABC):
 
     @default
     def graph_file(self) -> str:
-        """The user's file that it is read from, whose nodes may have the names of tasks; empty: none."""
+        """The path of the user's graph file, or an empty string. The file's nodes may have the names of tasks."""
         return ""
 
     @abstractmethod
     def graph(self, ranks: int | None, seed: int) -> nx.Graph | nx.DiGraph:
-        """Return the graph on the nodes 0 .. ranks-1; ``ranks`` None: of the size that the settings fix.
+        """Return the graph on the nodes 0 .. ranks-1. If ``ranks`` is None, the settings fix its size.
 
-        Raises ConfigError where there is no graph of that size.
+        Raises ConfigError if there is no graph of that size.
         """
 
     @default
     def time_varying(self) -> TimeVarying | None:
-        """The links of each round, for a graph that changes by itself; None: all links, unless the run says which."""
+        """The component that selects the active links of each round, or None.
+
+        With None, all links are active, unless the run has its own time-varying component.
+        """
         return None
 
 
 class RuleGraph(GraphGenerator):
-    """A connected graph whose links follow from their rule alone, so that a run needs no networkx."""
+    """A connected graph whose links follow from a fixed rule, so that a run does not need networkx."""
 
     __slots__ = ()
 
     @abstractmethod
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        """Return the number of ranks and the ends of all links; see ``graph``."""
+        """Return the number of ranks and the two ends of every link. ``ranks`` is as in ``graph``."""
 
     @default
     def directed(self) -> bool:
@@ -83,14 +86,14 @@ class RuleGraph(GraphGenerator):
         return from_edges(n, edges, self.directed)
 
     def links(self, ranks: int | None) -> Links:
-        """Return the links of ``graph``."""
+        """Return the links of the graph without loading networkx."""
         n, edges = self.edges(ranks)
         ends = np.fromiter(chain.from_iterable(_limit_links(n, edges)), np.int64)
         return linked(ends.reshape(-1, 2), n, self.directed)
 
 
 def size(name: str, ranks: int | None) -> int:
-    """Return ``ranks``; raise ConfigError where it is missing or below 1."""
+    """Return ``ranks``. Raise ConfigError, naming the topology, if the number is missing or out of range."""
     if ranks is None:
         raise ConfigError(f"'{name}' works with any number of ranks: give --ranks N.")
     if not 1 <= ranks <= MOST_RANKS:
@@ -99,11 +102,11 @@ def size(name: str, ranks: int | None) -> int:
 
 
 def from_edges(n: int, edges: Edges, directed: bool = False) -> nx.Graph | nx.DiGraph:
-    """Return the simple graph on 0 .. n-1; self-loops are left out, and a repeated link counts once.
+    """Return the simple networkx graph on 0 .. n-1. Self-loops are left out, and a repeated link counts once.
 
-    Raises ConfigError where there are more links than memory is for.
+    Raises ConfigError if there are more than ``MOST_LINKS`` links.
     """
-    import networkx as nx  # here, because a rank that is told its links needs none of it
+    import networkx as nx  # A rank that is given its links need not load networkx.
 
     graph = nx.DiGraph() if directed else nx.Graph()
     graph.add_nodes_from(range(n))
@@ -112,7 +115,7 @@ def from_edges(n: int, edges: Edges, directed: bool = False) -> nx.Graph | nx.Di
 
 
 def _limit_links(n: int, edges: Edges) -> Iterator[tuple[int, int]]:
-    """Yield the links but for self-loops; raise ConfigError where there are more than memory is for."""
+    """Yield the links other than self-loops. Raise ConfigError if there are more than ``MOST_LINKS``."""
     links = ((u, v) for u, v in edges if u != v)
     yield from islice(links, MOST_LINKS)
     if next(links, None):
@@ -121,18 +124,21 @@ def _limit_links(n: int, edges: Edges) -> Iterator[tuple[int, int]]:
         )
 
 
-def check_connected(graph: nx.Graph | nx.DiGraph, where: str, fix: str = "Add edges, or raise p.") -> None:
-    """Raise ConfigError unless every rank has a path to every other; ``where`` opens the sentence."""
+def check_connected(graph: nx.Graph | nx.DiGraph, graph_name: str, advice: str = "Add edges, or raise p.") -> None:
+    """Raise ConfigError unless every rank has a path to every other rank.
+
+    The message begins with ``graph_name`` and ends with ``advice``.
+    """
     import networkx as nx
 
-    find = nx.strongly_connected_components if graph.is_directed() else nx.connected_components
-    parts = sorted(sorted(part) for part in find(graph))
+    find_components = nx.strongly_connected_components if graph.is_directed() else nx.connected_components
+    parts = sorted(sorted(part) for part in find_components(graph))
     if len(parts) > 1:
         kind = "strongly connected" if graph.is_directed() else "connected"
         names = list_node_names(graph)
-        listed = ", ".join(_abbreviate([names[rank] for rank in part]) for part in parts[:4])
-        listed += " and more" if len(parts) > 4 else ""
-        raise ConfigError(f"{where} is not {kind}: it has {len(parts)} components, {listed}. {fix}")
+        listing = ", ".join(_abbreviate([names[rank] for rank in part]) for part in parts[:4])
+        listing += " and more" if len(parts) > 4 else ""
+        raise ConfigError(f"{graph_name} is not {kind}: it has {len(parts)} components, {listing}. {advice}")
 
 
 def _abbreviate(names: list[str]) -> str:
@@ -151,13 +157,13 @@ def are_counted(names: Sequence[str]) -> bool:
 
 
 def order_labels(labels: Mapping[Any, str]) -> dict[Any, str]:
-    """Return the labels of nodes in the order of their ranks: ascending if all are whole numbers, else as given."""
+    """Return the labels of nodes in rank order, which is ascending if all are whole numbers, and otherwise as given."""
     are_whole = all(re.fullmatch(r"-?\d{1,18}", label) for label in labels.values())
     return dict(sorted(labels.items(), key=lambda item: int(item[1])) if are_whole else labels)
 
 
 def renumber(graph: nx.Graph | nx.DiGraph, nodes: Sequence[Any]) -> nx.Graph | nx.DiGraph:
-    """Return a copy of a graph in which these nodes are the ranks 0 .. n-1, with all attributes."""
+    """Return a copy of a graph, with all attributes, in which ``nodes[i]`` becomes rank i."""
     ranks = {node: rank for rank, node in enumerate(nodes)}
     copy = type(graph)()
     copy.graph.update(graph.graph)

@@ -22,8 +22,9 @@ __all__ = ["BarabasiAlbert", "ErdosRenyi", "RandomRegular", "SmallWorld", "choos
 
 
 def _draw_seed(graph_seed: int | None, seed: int) -> int:
-    chosen = seed if graph_seed is None else graph_seed
-    return int(stream(chosen, Purpose.GRAPH).integers(2**32))
+    """Return a seed for networkx, derived from the graph's own seed if it has one, and otherwise from the run's."""
+    base_seed = seed if graph_seed is None else graph_seed
+    return int(stream(base_seed, Purpose.GRAPH).integers(2**32))
 
 
 def _check_probability(name: str, p: float) -> None:
@@ -73,12 +74,12 @@ class ErdosRenyi(GraphGenerator):
         from networkx import fast_gnp_random_graph, gnp_random_graph
 
         n = size("erdos-renyi", ranks)
-        draw = gnp_random_graph if n <= DENSE else fast_gnp_random_graph  # the first one tries each pair
+        draw = gnp_random_graph if n <= DENSE else fast_gnp_random_graph  # The first tries every pair.
         p = choose_defaults(self, n).get("p", self.p)
-        drawn = draw(n, p, seed=_draw_seed(self.seed, seed))
-        graph = from_edges(n, drawn.edges)
-        fix = f"Raise p well above log(n)/n = {log(n) / n:.3g}, or give another seed."
-        check_connected(graph, f"'erdos-renyi' with p={p} and {n} ranks", fix)
+        random_graph = draw(n, p, seed=_draw_seed(self.seed, seed))
+        graph = from_edges(n, random_graph.edges)
+        advice = f"Raise p well above log(n)/n = {log(n) / n:.3g}, or give another seed."
+        check_connected(graph, f"'erdos-renyi' with p={p} and {n} ranks", advice)
         return graph
 
 
@@ -111,10 +112,10 @@ class RandomRegular(GraphGenerator):
         _check_room("random-regular", "d", d, n)
         if n * d % 2:
             raise ConfigError(f"'random-regular' with d={d} needs an even number of ranks, got {n}. Use {n + 1}.")
-        drawn = random_regular_graph(d, n, seed=_draw_seed(self.seed, seed))
-        graph = from_edges(n, drawn.edges)
-        fix = "Use d of at least 3, or give another seed."
-        check_connected(graph, f"'random-regular' with d={d} and {n} ranks", fix)
+        random_graph = random_regular_graph(d, n, seed=_draw_seed(self.seed, seed))
+        graph = from_edges(n, random_graph.edges)
+        advice = "Use d of at least 3, or give another seed."
+        check_connected(graph, f"'random-regular' with d={d} and {n} ranks", advice)
         return graph
 
 
@@ -144,10 +145,10 @@ class SmallWorld(GraphGenerator):
 
         n = size("small-world", ranks)
         _check_room("small-world", "k", self.k, n)
-        drawn = watts_strogatz_graph(n, self.k, self.p, seed=_draw_seed(self.seed, seed))
-        graph = from_edges(n, drawn.edges)
-        fix = "Raise k, lower p, or give another seed."
-        check_connected(graph, f"'small-world' with k={self.k}, p={self.p} and {n} ranks", fix)
+        random_graph = watts_strogatz_graph(n, self.k, self.p, seed=_draw_seed(self.seed, seed))
+        graph = from_edges(n, random_graph.edges)
+        advice = "Raise k, lower p, or give another seed."
+        check_connected(graph, f"'small-world' with k={self.k}, p={self.p} and {n} ranks", advice)
         return graph
 
 
@@ -177,7 +178,7 @@ class BarabasiAlbert(GraphGenerator):
 
 
 def choose_defaults(generator: GraphGenerator, ranks: int) -> dict[str, float]:
-    """Return the values, for so many ranks, of the settings that a graph leaves open."""
+    """Return the defaults, which depend on the number of ranks, for the settings that a generator leaves at None."""
     if isinstance(generator, ErdosRenyi) and generator.p is None:
         return {"p": min(1.0, float(f"{3 * log(ranks) / ranks:.2g}"))}
     if isinstance(generator, RandomRegular) and generator.d is None:

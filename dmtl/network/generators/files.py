@@ -1,4 +1,4 @@
-"""Graphs from files: GraphML, GML, edge list, adjacency list, node-link JSON; and the graphs that come with dmtl."""
+"""Graphs from files such as GraphML, GML, edge lists, adjacency lists and JSON, and the graphs bundled with dmtl."""
 
 from __future__ import annotations
 
@@ -37,21 +37,22 @@ class File(GraphGenerator):
     and its neighbours per line), and .edges .edgelist .txt .tsv .csv .mtx for lists of links and for matrices. A list
     has two nodes per line and optionally a weight, perhaps below a line with the number of nodes. Under a header it may
     have an index and further columns. A matrix may have names; its entries off the diagonal are the weights of links,
-    also those of a mixing matrix, which a run then says. Lines that begin with # or % are comments. Files may be
-    packed: .gz. Lists are undirected unless ``directed`` says otherwise. A line that does not fit its form is refused.
-    Ranks follow the labels if all are whole numbers, else the order in the file; the attribute "label" or "name" names
-    a node. Each task of the user's data sits on the node of its name or number; nodes 0 .. n-1 or 1 .. n that are not
-    these take the tasks in their order. Self-loops are dropped, and of a repeated link the first is kept. The "weight"
-    of a link couples two tasks; it is finite and above 0. A column with a name such as distance_km is no weight.
+    also in a mixing matrix, for which a run prints a warning. Lines that begin with # or % are comments. Files may be
+    compressed: .gz. Lists are undirected unless ``directed`` says otherwise. A line that does not fit its form is
+    refused. Ranks follow the labels if all are whole numbers, else the order in the file; the attribute "label" or
+    "name" names a node. Each task of the user's data sits on the node of its name or number; nodes 0 .. n-1 or 1 .. n
+    that match no names take the tasks in order. Self-loops are dropped, and of a repeated link the first is kept. The
+    "weight" of a link couples two tasks; it is finite and above 0. A column with a name such as distance_km is no
+    weight.
     Reference: Himsolt, GML, 1997; Brandes et al., GraphML progress report, Graph Drawing, 2001.
     """
 
     path: str
     """path of the file, or a bundled graph's name"""
     directed: bool | None = None
-    """whether links have one direction; by default as the file says, and lists do not"""
+    """whether links have one direction; by default as the file says, and lists are undirected"""
     weighted: bool = True
-    """whether the numbers of links are weights; else they are ignored, as time stamps"""
+    """whether the numbers of links are weights; else they are ignored, which suits time stamps"""
     guessed: bool = False
     """blanks, commas and semicolons all divide the lines of a list, as in the runs of formats 1 and 2"""
     form: Literal["auto", "links", "matrix", "neighbours"] = "auto"
@@ -69,22 +70,22 @@ class File(GraphGenerator):
 
     @property
     def graph_file(self) -> str:
-        """The user's file; empty for a bundled graph."""
+        """The path of the user's file, or an empty string for a bundled graph."""
         return "" if self.path in bundled() else self.path
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph | nx.DiGraph:
-        strict = self.strict and self.revised and not self.guessed
+        is_strict = self.strict and self.revised and not self.guessed
         choices = Choices(
-            self.directed, self.form, self.header, self.index, self.revised, strict, strict and self.by_names
+            self.directed, self.form, self.header, self.index, self.revised, is_strict, is_strict and self.by_names
         )
-        raw = _read(_locate(self.path), choices, self.guessed)
-        graph = _number_nodes(raw, self.path, self.weighted, str if self.guessed else tidy)
+        raw_graph = _read(_locate(self.path), choices, self.guessed)
+        graph = _number_nodes(raw_graph, self.path, self.weighted, str if self.guessed else tidy)
         if self.directed is False and graph.is_directed():
             graph = nx.Graph(graph)
         n = len(graph)
         if self.graph_file:
-            graph.graph["as_read"] = _describe(self.path, graph, raw.graph.get("doubt", ""))
-        if self.weighted and (column := raw.graph.get("unused_column")):
+            graph.graph["as_read"] = _describe(self.path, graph, raw_graph.graph.get("doubt", ""))
+        if self.weighted and (column := raw_graph.graph.get("unused_column")):
             graph.graph["unused_column"] = column
         if ranks not in (None, n):
             raise ConfigError(
@@ -93,8 +94,8 @@ class File(GraphGenerator):
         return graph
 
 
-def _describe(path: str, graph: Any, doubt: str) -> str:
-    """Return a sentence by which the user can check what was read."""
+def _describe(path: str, graph: Any, caveat: str) -> str:
+    """Return a sentence that lets the user check the graph that was read. It ends with the ``caveat``, if any."""
     labels = dict(graph.nodes(data="label"))
     arrow = "->" if graph.is_directed() else "-"
     links = [f"{labels[u]} {arrow} {labels[v]}" for u, v in islice(graph.edges, 3)]
@@ -102,24 +103,25 @@ def _describe(path: str, graph: Any, doubt: str) -> str:
     return visible(
         f"the graph {path!r} has {len(graph):,} nodes ({list_some([*labels.values()], 6)}) and {count:,} links"
         + (f"{' with weights' if nx.is_weighted(graph) else ''}, such as {', '.join(links)}" if links else "")
-        + (f"; {doubt}" if doubt else "")
+        + (f"; {caveat}" if caveat else "")
     )
 
 
 def bundled() -> dict[str, pathlib.Path]:
-    """Return name and path of every graph that comes with dmtl."""
+    """Return the path of every graph that comes with dmtl, by name."""
     package = pathlib.Path(__file__).resolve().parents[2]
-    inside = package / "topologies"  # a wheel has the folder there, and a clone beside the package
-    folder = inside if inside.is_dir() else package.with_name("topologies")
+    wheel_folder = package / "topologies"  # A clone has this folder beside the package instead.
+    folder = wheel_folder if wheel_folder.is_dir() else package.with_name("topologies")
     return {path.stem: path for path in sorted(folder.glob("*")) if _suffix(path) in READERS}
 
 
 def bundled_sources() -> dict[str, str]:
-    """Return the name of every bundled graph and a sentence about its source."""
+    """Return a sentence about the source of every bundled graph, by name."""
     return {name: str(_read(path, Choices()).graph.get("source", "")) for name, path in bundled().items()}
 
 
 def _locate(path: str) -> pathlib.Path:
+    """Return the file for a path or for the name of a bundled graph. Raise ConfigError if there is none."""
     file = pathlib.Path(path).expanduser()
     if _suffix(file) in READERS and file.is_file():
         return file
@@ -128,71 +130,79 @@ def _locate(path: str) -> pathlib.Path:
         if path not in files:
             raise unknown("bundled graph", path, files)
         return files[path]
-    allowed = ", ".join(READERS)
+    suffixes = ", ".join(READERS)
     if _suffix(file) not in READERS:
-        raise ConfigError(f"'file:{path}' has the suffix '{file.suffix}'. Allowed: {allowed}. Rename or convert it.")
-    raise ConfigError(f"'file:{path}' does not exist or is no file. Give the path of a file ending in {allowed}.")
+        raise ConfigError(f"'file:{path}' has the suffix '{file.suffix}'. Allowed: {suffixes}. Rename or convert it.")
+    raise ConfigError(f"'file:{path}' does not exist or is no file. Give the path of a file ending in {suffixes}.")
 
 
 def _suffix(path: pathlib.Path) -> str:
-    """Return the suffix in lower case, without that of a packed file."""
+    """Return the suffix in lower case, ignoring a final .gz."""
     return pathlib.Path(path.stem if path.suffix.lower() == ".gz" else path.name).suffix.lower()
 
 
 def _text(path: pathlib.Path) -> str:
-    """Return the text of a file, which may be packed."""
+    """Return the text of a file, which may be compressed by gzip."""
     with open_regular(path, sys.maxsize) as file:
         TEXT.check(path, size := path.stat().st_size)
-        source, parts, read = gzip.open(file) if path.suffix.lower() == ".gz" else file, list[bytes](), 0  # noqa: SIM115
+        source, parts, bytes_read = gzip.open(file) if path.suffix.lower() == ".gz" else file, list[bytes](), 0  # noqa: SIM115
         while block := source.read(2**22):
-            TEXT.check(path, read := read + len(block))
-            check_unpacked(path, size, read)
+            TEXT.check(path, bytes_read := bytes_read + len(block))
+            check_unpacked(path, size, bytes_read)
             parts.append(block)
     content = b"".join(parts)
     try:
         return decoded(content)
-    except UnicodeDecodeError:  # only names can differ, and those of tasks are compared with them
-        declared = re.match(rb"<\?xml[^>]*encoding=.([\w-]+)", content)
-        return decoded(content.decode(declared[1].decode() if declared else "cp1252").encode())
+    except UnicodeDecodeError:  # Only node names can be misread, and they are compared with the tasks' names.
+        xml_encoding = re.match(rb"<\?xml[^>]*encoding=.([\w-]+)", content)
+        return decoded(content.decode(xml_encoding[1].decode() if xml_encoding else "cp1252").encode())
 
 
-def _read(path: pathlib.Path, choices: Choices, guessed: bool = False) -> Any:
+def _read(path: pathlib.Path, choices: Choices, is_former_format: bool = False) -> Any:
+    """Return the graph in a file, using the reader for its suffix. Raise ConfigError if it cannot be read.
+
+    With ``is_former_format``, a list of links is read as in formats 1 and 2.
+    """
     try:
         reader, text = READERS[_suffix(path)], _text(path)
         if reader in (from_text, from_neighbours) and choices.form != "auto":
             reader = from_neighbours if choices.form == "neighbours" else from_text
-        former = guessed and reader is from_text
+        uses_former_reader = is_former_format and reader is from_text
         graph = (
             guessed_links(list_former_lines(text), text, choices.directed)
-            if former
+            if uses_former_reader
             else reader(str(path), text, choices)
         )
     except ConfigError:
         raise
-    except Exception as error:  # six parsers, which raise errors of many types
-        why = visible(" ".join(str(error).split())[:400]) or type(error).__name__
-        way = " after the path and a comma." if re.search(r"=\w+$", why) else ". Correct or convert it."
-        raise ConfigError(f"'file:{path}' cannot be read as {_suffix(path)}: {why}{way}") from error
+    except Exception as error:  # The six parsers raise errors of many types.
+        reason = visible(" ".join(str(error).split())[:400]) or type(error).__name__
+        advice = " after the path and a comma." if re.search(r"=\w+$", reason) else ". Correct or convert it."
+        raise ConfigError(f"'file:{path}' cannot be read as {_suffix(path)}: {reason}{advice}") from error
     if not len(graph):
         raise ConfigError(f"'file:{path}' has no nodes. A graph has at least one: correct the file.")
     NODES.check(path, len(graph))
     return _with_source(graph, text) if reader in (from_text, from_neighbours) else graph
 
 
-def _number_nodes(raw: Any, path: str, weighted: bool, clean: Callable[[str], str]) -> nx.Graph | nx.DiGraph:
-    """Return the simple graph on 0 .. n-1 with labels, weights and the source, and no other attributes."""
-    graph = nx.DiGraph() if raw.is_directed() else nx.Graph()
-    graph.graph["source"] = clean(str(raw.graph.get("source", "")))
-    if weighted and raw.graph.get("mixing"):
+def _number_nodes(
+    raw_graph: Any, path: str, keeps_weights: bool, clean_name: Callable[[str], str]
+) -> nx.Graph | nx.DiGraph:
+    """Return the simple graph on 0 .. n-1, with labels, weights and the source but no other attributes of the file."""
+    graph = nx.DiGraph() if raw_graph.is_directed() else nx.Graph()
+    graph.graph["source"] = clean_name(str(raw_graph.graph.get("source", "")))
+    if keeps_weights and raw_graph.graph.get("mixing"):
         graph.graph["mixing"] = True
-    labels = order_labels({node: clean(str(data.get("label", node))) for node, data in raw.nodes(data=True)})
-    rank = {node: i for i, node in enumerate(labels)}
-    graph.add_nodes_from((rank[node], {"label": label}) for node, label in labels.items())
-    if aliases := raw.graph.get("aliases"):
-        graph.graph["aliases"] = [[clean(names[node]) for node in labels] for names in aliases]
-    for u, v, data in list_simple_links(raw):
-        weight = read_weight(data, f"'file:{path}': the link {u} - {v}") if weighted else {}
-        graph.add_edge(rank[u], rank[v], **weight)
+    labels = order_labels(
+        {node: clean_name(str(attributes.get("label", node))) for node, attributes in raw_graph.nodes(data=True)}
+    )
+    ranks = {node: i for i, node in enumerate(labels)}
+    graph.add_nodes_from((ranks[node], {"label": label}) for node, label in labels.items())
+    if aliases := raw_graph.graph.get("aliases"):
+        graph.graph["aliases"] = [[clean_name(names[node]) for node in labels] for names in aliases]
+    for u, v, attributes in list_simple_links(raw_graph):
+        weight = read_weight(attributes, f"'file:{path}': the link {u} - {v}") if keeps_weights else {}
+        graph.add_edge(ranks[u], ranks[v], **weight)
     return graph
 
 
@@ -205,21 +215,26 @@ def list_simple_links(graph: Any) -> Iterator[tuple[Any, Any, dict[str, Any]]]:
             yield source, target, attributes
 
 
-def read_weight(data: Mapping[str, Any], where: str) -> dict[str, float]:
-    """Return the checked weight among the attributes of a link, if it has one."""
-    if "weight" not in data:
+def read_weight(attributes: Mapping[str, Any], link_name: str) -> dict[str, float]:
+    """Return ``{"weight": w}`` from the attributes of a link, or an empty dictionary if it has no weight.
+
+    Raise ConfigError, beginning with ``link_name``, unless the weight is finite and positive.
+    """
+    if "weight" not in attributes:
         return {}
     try:
-        weight = float(data["weight"])
+        weight = float(attributes["weight"])
     except (TypeError, ValueError):
         weight = float("nan")
     if not (isfinite(weight) and weight > 0):
-        raise ConfigError(f"{where} has weight {data['weight']!r}. A weight is a finite number above 0: correct it.")
+        raise ConfigError(
+            f"{link_name} has weight {attributes['weight']!r}. A weight is a finite number above 0: correct it."
+        )
     return {"weight": weight}
 
 
 def _with_source(graph: Any, text: str) -> Any:
-    """Add the source of a list, which is in a comment: ``# source: ...``."""
+    """Store the text of a comment ``# source: ...`` as the graph's attribute "source", and return the graph."""
     note = re.search(r"^# source: *(.+)$", text, re.MULTILINE)
     if note:
         graph.graph["source"] = note[1].strip()
@@ -227,8 +242,8 @@ def _with_source(graph: Any, text: str) -> Any:
 
 
 def _json(source: str, text: str, choices: Choices) -> Any:
-    """Read the nodes and links of networkx, or rows: a matrix or a list of links."""
-    import msgspec  # here, because few graphs are in JSON
+    """Return the graph in a JSON text, which has the node-link format of networkx or the rows of a table."""
+    import msgspec  # It is imported late, because few graphs are in JSON.
 
     check_nesting(source, text)
     data = msgspec.json.decode(text)
@@ -249,8 +264,8 @@ def _json(source: str, text: str, choices: Choices) -> Any:
     for key in ("aliases", "unused_column"):  # These are set by the readers alone.
         graph.graph.pop(key, None)
     if choices.strict:
-        declared = [repr(node.get("id", number)) for number, node in enumerate(data["nodes"])]
-        check_declared(declared, [repr(link[end]) for link in links for end in ("source", "target")])
+        node_ids = [repr(node.get("id", number)) for number, node in enumerate(data["nodes"])]
+        check_declared(node_ids, [repr(link[end]) for link in links for end in ("source", "target")])
         choose_names(graph, choices)
     return graph
 
@@ -267,4 +282,4 @@ READERS: Mapping[str, Callable[[str, str, Choices], Any]] = MappingProxyType(
         ".json": _json,
     }
 )
-"""suffix -> reader of a file's name, its text and what the user has said about it"""
+"""The reader for each suffix. A reader takes the file's name, its text and the user's options."""

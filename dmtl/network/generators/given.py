@@ -1,4 +1,4 @@
-"""A graph of networkx as the topology of a run."""
+"""A networkx graph as the topology of a run."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class GivenGraph(GraphGenerator):
 
     def __init__(self, graph: nx.Graph | nx.DiGraph) -> None:
         """Raise ConfigError for a graph without nodes."""
-        from dmtl.network.generators._objects import number_graph, spell_node  # It loads the readers of files.
+        from dmtl.network.generators._objects import number_graph, spell_node  # This loads the file readers.
 
         is_numbered = any(isinstance(node, Real) or str(node).isdecimal() for node in graph)
         self._has_task_numbers = is_numbered and not are_counted([*map(spell_node, graph)])
@@ -39,7 +39,7 @@ class GivenGraph(GraphGenerator):
         return self._graph
 
     def check_order(self) -> None:
-        """Raise ConfigError if it is open which node each of several tasks without names should get."""
+        """Raise ConfigError if the numbers of the nodes do not determine which node each unnamed task gets."""
         if self._has_task_numbers:
             raise ConfigError(
                 f"the graph has the nodes {list_some(list_node_names(self._graph), 4)}, and the tasks have no names to "

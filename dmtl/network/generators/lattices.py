@@ -1,4 +1,4 @@
-"""Rings, paths, lattices, hypercubes and other graphs by a rule."""
+"""Rings, paths, lattices, hypercubes and other graphs that follow a fixed rule."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ __all__ = [
 
 
 def _sides(name: str, shape: str) -> tuple[int, ...]:
+    """Return the side lengths in a shape such as 3x4. Raise ConfigError if the shape is malformed."""
     sides = shape.split("x") if shape else []
     if not all(side.isdecimal() and 0 < float(side) <= MOST_RANKS for side in sides):
         raise ConfigError(f"'{name}' has shape={shape!r}. A shape is the sides joined by x, each at least 1: 3x4.")
@@ -29,11 +30,12 @@ def _sides(name: str, shape: str) -> tuple[int, ...]:
 
 
 def _fit_sides(name: str, shape: str, ranks: int | None) -> tuple[int, ...]:
+    """Return the side lengths of ``shape``, or of the most square rectangle of ``ranks`` if the shape is empty."""
     sides = _sides(name, shape)
     if not sides:
         n = size(name, ranks)
-        short = next(side for side in range(isqrt(n), 0, -1) if n % side == 0)
-        return short, n // short
+        short_side = next(side for side in range(isqrt(n), 0, -1) if n % side == 0)
+        return short_side, n // short_side
     if ranks not in (None, prod(sides)):
         raise ConfigError(
             f"'{name}:{shape}' has {prod(sides)} nodes, got {ranks} ranks. Give --ranks {prod(sides)} or another shape."
@@ -43,13 +45,14 @@ def _fit_sides(name: str, shape: str, ranks: int | None) -> tuple[int, ...]:
 
 
 def _lattice(sides: tuple[int, ...], wrap: bool) -> tuple[int, Edges]:
-    number = {cell: i for i, cell in enumerate(product(*map(range, sides)))}
+    """Return the number of ranks and the links of a lattice, whose sides close into rings if ``wrap`` is set."""
+    ranks = {cell: i for i, cell in enumerate(product(*map(range, sides)))}
     edges = []
-    for cell, axis in product(number, range(len(sides))):
-        following = cell[axis] + 1
-        if wrap or following < sides[axis]:
-            edges.append((number[cell], number[(*cell[:axis], following % sides[axis], *cell[axis + 1 :])]))
-    return len(number), edges
+    for cell, axis in product(ranks, range(len(sides))):
+        next_coordinate = cell[axis] + 1
+        if wrap or next_coordinate < sides[axis]:
+            edges.append((ranks[cell], ranks[(*cell[:axis], next_coordinate % sides[axis], *cell[axis + 1 :])]))
+    return len(ranks), edges
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,9 +154,11 @@ class Hypercube(RuleGraph):
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
         n = size("hypercube", ranks)
-        low = 1 << (n.bit_length() - 1)
-        if n != low:
-            raise ConfigError(f"'hypercube' needs a power of two, got {n} ranks. Use {low} or {2 * low}.")
+        lower_power = 1 << (n.bit_length() - 1)
+        if n != lower_power:
+            raise ConfigError(
+                f"'hypercube' needs a power of two, got {n} ranks. Use {lower_power} or {2 * lower_power}."
+            )
         return n, ((i, i ^ bit) for i in range(n) for bit in _powers(n))
 
 
@@ -175,4 +180,5 @@ class Exponential(RuleGraph):
 
 
 def _powers(n: int) -> list[int]:
+    """Return the powers of two below ``n``."""
     return [1 << j for j in range((n - 1).bit_length())]

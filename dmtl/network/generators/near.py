@@ -20,7 +20,7 @@ __all__ = ["Near", "place"]
 
 
 def place(rank: int, side: float, seed: int) -> NDArray[np.float64]:
-    """Return (2,) the position of a rank, uniform in [0, side]^2: the same for the graph and for the data."""
+    """Return the position (2,) of a rank, uniform in [0, side]^2. The graph and the data use the same positions."""
     return stream(seed, Purpose.GRAPH, rank).uniform(0.0, side, 2)
 
 
@@ -34,7 +34,7 @@ class Near(GraphGenerator):
     positions.
     Differences from the papers: a draw that is not connected is refused.
 
-    Reference: Gilbert, Random plane networks, Journal of the SIAM, 1961; with so many links at most: Li, Abbas and
+    Reference: Gilbert, Random plane networks, Journal of the SIAM, 1961; for the limit on links: Li, Abbas and
     Koutsoukos, Byzantine resilient distributed multi-task learning, NeurIPS, 2020.
     """
 
@@ -55,23 +55,23 @@ class Near(GraphGenerator):
             raise ConfigError(f"'near' has most={self.most}. most is a number of links, at least 1, or 0 for all.")
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph | nx.DiGraph:
-        from scipy.spatial import KDTree  # here, because the data that use ``place`` need none of it
+        from scipy.spatial import KDTree  # Data sources import this module and need no SciPy.
 
         n = size("near", ranks)
         positions = np.array([place(rank, self.side, seed) for rank in range(n)])
         tree = KDTree(positions)
-        near = (tree.query_ball_point(where, self.radius, return_sorted=True) for where in positions)
-        chosen = (self._sources(rank, np.array(ranks), seed) for rank, ranks in enumerate(near))
-        links = ((int(source), rank) for rank, sources in enumerate(chosen) for source in sources)
+        nearby_ranks = (tree.query_ball_point(position, self.radius, return_sorted=True) for position in positions)
+        sources_by_rank = (self._sources(rank, np.array(ranks), seed) for rank, ranks in enumerate(nearby_ranks))
+        links = ((int(source), rank) for rank, sources in enumerate(sources_by_rank) for source in sources)
         graph = from_edges(n, links, directed=self.most > 0)
-        fix = "Raise the radius or most, or give another seed."
-        check_connected(graph, f"'near' with radius={self.radius}, most={self.most} and {n} ranks", fix)
+        advice = "Raise the radius or most, or give another seed."
+        check_connected(graph, f"'near' with radius={self.radius}, most={self.most} and {n} ranks", advice)
         return graph
 
-    def _sources(self, rank: int, near: NDArray[np.intp], seed: int) -> NDArray[np.intp]:
-        """Return the in-neighbours of a rank among the ranks ``near`` it."""
-        others: NDArray[np.intp] = near[near != rank]
-        if not 0 < self.most < len(others):
-            return others
-        kept: NDArray[np.intp] = stream(seed, Purpose.GRAPH, rank, 1).choice(others, self.most, replace=False)
-        return kept
+    def _sources(self, rank: int, nearby_ranks: NDArray[np.intp], seed: int) -> NDArray[np.intp]:
+        """Return the in-neighbours of a rank, which are the other ``nearby_ranks``, or a random sample if too many."""
+        candidates: NDArray[np.intp] = nearby_ranks[nearby_ranks != rank]
+        if not 0 < self.most < len(candidates):
+            return candidates
+        sources: NDArray[np.intp] = stream(seed, Purpose.GRAPH, rank, 1).choice(candidates, self.most, replace=False)
+        return sources

@@ -1,4 +1,4 @@
-"""Time-varying graphs: which links of the base graph are active in a round."""
+"""Time-varying graphs, which select the links of a base graph that are active in each round."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ COMPONENTS = {
         "pull": "epidemic:Pull",
     },
 }
-"""kind -> command-line name -> module:class"""
+"""The import path ``module:class`` of each component, by its kind and then by its name on the command line."""
 
 if TYPE_CHECKING:
     from dmtl.network.time_varying.activation import Activation as Activation

@@ -35,7 +35,7 @@ class Activation(TimeVarying):
             raise ConfigError(f"'activation' has p={self.p}. p is a probability: give a number above 0 and up to 1.")
 
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
-        """Draw once for each link."""
+        """Return a mask of the active links, from one independent draw for each link."""
         draws = stream(seed, Purpose.GRAPH, NETWORK, round).random(len(links))
         return draws < self.p
 

@@ -1,4 +1,4 @@
-"""Few messages per rank and round, with the exact average after finitely many rounds for any number of ranks."""
+"""The Base-(k + 1) graph, which needs few messages and reaches the exact average for any number of ranks."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ class Round(NamedTuple):
     """The links of one round."""
 
     links: Numbers
-    """(m, 2) each (u, v) with u < v"""
+    """The ends (u, v) of each link (m, 2), with u < v."""
     weights: Vec
-    """(m,) the mixing weight that both ranks of a link give to each other"""
+    """The mixing weight (m,) that the two ranks of each link give to each other."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class BaseK(TimeVarying):
       weight |V_l| / (a_l (|V_l| + |V_{l+1}| + ...)). Each part then has the mean of all ranks, and averages by itself.
     If n = p q with p such a product, p groups of q ranks can do this side by side and average at the end: the shorter
     sequence is taken.
-    So few neighbours outvote no Byzantine rank: it is made for honest ones.
+    So few neighbours cannot outvote a Byzantine rank: the graph is made for honest ranks.
     Differences from the paper: the numbers of ranks are not permuted.
 
     Takezawa, Sato, Bao, Niwa and Yamada, "Beyond exponential graph: communication-efficient topologies for
@@ -55,49 +55,52 @@ class BaseK(TimeVarying):
             raise ConfigError(f"'base-k' has k={self.k}. k is a number of neighbours, at least 1.")
 
     def active(self, links: Numbers, ranks: int, round: int, seed: int) -> Mask:
-        """Return the links of this round; raise ConfigError in round 0 if the base graph lacks one of any round."""
-        known = _keys(links, ranks)
-        if not round and not all(np.isin(_keys(each.links, ranks), known).all() for each in sequence(ranks, self.k)):
+        """Return a mask of this round's links. In round 0, raise ConfigError if the base graph lacks a needed link."""
+        base_keys = _keys(links, ranks)
+        if not round and not all(
+            np.isin(_keys(round_graph.links, ranks), base_keys).all() for round_graph in sequence(ranks, self.k)
+        ):
             raise ConfigError(
                 "'base-k' needs links that the base graph lacks. Use --topology base-k in place of --time-varying."
             )
-        active: Mask = self.link_weights(links, ranks, round, seed) > 0
-        return active
+        is_active: Mask = self.link_weights(links, ranks, round, seed) > 0
+        return is_active
 
     def link_weights(self, links: Numbers, ranks: int, round: int, seed: int) -> Vec:
-        """Return the weights of this round, 0 for links without a message."""
-        rounds, known, weights = sequence(ranks, self.k), _keys(links, ranks), np.zeros(len(links))
-        here, order = rounds[round % len(rounds)], np.argsort(known)
-        weights[order[np.searchsorted(known, _keys(here.links, ranks), sorter=order)]] = here.weights
+        """Return the weight of each link in this round, which is 0 for an inactive link."""
+        rounds, base_keys, weights = sequence(ranks, self.k), _keys(links, ranks), np.zeros(len(links))
+        round_graph, order = rounds[round % len(rounds)], np.argsort(base_keys)
+        weights[order[np.searchsorted(base_keys, _keys(round_graph.links, ranks), sorter=order)]] = round_graph.weights
         return weights
 
 
 def _keys(links: Numbers, ranks: int) -> Numbers:
-    """Return (m,) one number for each link."""
+    """Return a unique integer key (m,) for each link."""
     return links[:, 0] * ranks + links[:, 1]
 
 
 @lru_cache(maxsize=4)
 def sequence(n: int, k: int) -> tuple[Round, ...]:
     """Return the rounds after which ``n`` ranks with at most ``k`` neighbours each have the exact average."""
-    shortest, q = _in_blocks(n, k), n
+    shortest_sequence, q = _in_blocks(n, k), n
     for factor in range(2, min(k + 1, n) + 1):
         while q % factor == 0:
             q //= factor
     p = n // q
     if 1 < p < n:
         groups = np.arange(n).reshape(p, q)
-        side_by_side = [
-            Round(groups[:, each.links].reshape(-1, 2), np.tile(each.weights, p)) for each in _in_blocks(q, k)
+        group_rounds = [
+            Round(groups[:, round_graph.links].reshape(-1, 2), np.tile(round_graph.weights, p))
+            for round_graph in _in_blocks(q, k)
         ]
-        across = groups.reshape(*_factors(p, k + 1), q)
-        other = side_by_side + [_average(across, axis) for axis in range(across.ndim - 1)]
-        shortest = min(other, shortest, key=len)
-    return tuple(shortest)
+        grid = groups.reshape(*_factors(p, k + 1), q)
+        grouped_sequence = group_rounds + [_average(grid, axis) for axis in range(grid.ndim - 1)]
+        shortest_sequence = min(grouped_sequence, shortest_sequence, key=len)
+    return tuple(shortest_sequence)
 
 
 def _in_blocks(n: int, k: int) -> list[Round]:
-    """Return the sequence for all ranks in one group."""
+    """Return the rounds that average ``n`` ranks block by block, without first dividing them into groups."""
     if shape := _factors(n, k + 1):
         return [_average(np.arange(n).reshape(shape), axis) for axis in range(len(shape))]
     blocks, parts, start = [], [], 0
@@ -108,32 +111,32 @@ def _in_blocks(n: int, k: int) -> list[Round]:
             blocks.append(block.reshape(_factors(len(block), k + 1)))
             parts.append(block.reshape(count, *(k + 1,) * power))
             start += len(block)
-    last = len(blocks) - 1
-    parts[last] = blocks[last][None]  # it is linked to no later block, and so it needs no parts
+    last_index = len(blocks) - 1
+    parts[last_index] = blocks[last_index][None]  # The last block has no later one to link to, so it needs no parts.
     rounds = [_together(_average(block, t % block.ndim) for block in blocks) for t in range(blocks[0].ndim)]
     for t in range(parts[0].ndim):
-        linked = _link_blocks(parts[t], n, k) if t < last else ()
-        done = parts if t >= last else parts[:t]
-        rounds.append(_together([*linked, *(_average(part, 1 + t % (part.ndim - 1)) for part in done)]))
+        cross_links = _link_blocks(parts[t], n, k) if t < last_index else ()
+        averaging_parts = parts if t >= last_index else parts[:t]
+        rounds.append(_together([*cross_links, *(_average(part, 1 + t % (part.ndim - 1)) for part in averaging_parts)]))
     return rounds
 
 
 def _link_blocks(part: Numbers, n: int, k: int) -> Iterable[Round]:
     """Link the ranks of later blocks to one rank in each part of a block; the other ranks average among themselves."""
     rows = part.reshape(len(part), -1)
-    first, last = int(rows[0, 0]), int(rows[-1, -1])
-    later = np.arange(last + 1, n)
-    pairs = np.stack(np.broadcast_arrays(rows[:, : len(later)], later), axis=-1).reshape(-1, 2)
-    yield Round(pairs, np.full(len(pairs), rows.size / (len(rows) * (n - first))))
-    idle = rows[:, len(later) :].ravel()
-    yield from (_average(idle[at : at + k + 1], 0) for at in range(0, len(idle), k + 1))
+    first_rank, last_rank = int(rows[0, 0]), int(rows[-1, -1])
+    later_ranks = np.arange(last_rank + 1, n)
+    pairs = np.stack(np.broadcast_arrays(rows[:, : len(later_ranks)], later_ranks), axis=-1).reshape(-1, 2)
+    yield Round(pairs, np.full(len(pairs), rows.size / (len(rows) * (n - first_rank))))
+    idle_ranks = rows[:, len(later_ranks) :].ravel()
+    yield from (_average(idle_ranks[start : start + k + 1], 0) for start in range(0, len(idle_ranks), k + 1))
 
 
 def _average(grid: Numbers, axis: int) -> Round:
-    """Return the round in which the ranks that differ along one axis average."""
+    """Return the round in which each line of ranks along one axis of the ``grid`` forms a clique and averages."""
     groups = np.moveaxis(grid, axis, -1).reshape(-1, grid.shape[axis])
-    one, other = np.triu_indices(groups.shape[1], 1)
-    links = np.stack((groups[:, one], groups[:, other]), axis=-1).reshape(-1, 2)
+    first_ends, second_ends = np.triu_indices(groups.shape[1], 1)
+    links = np.stack((groups[:, first_ends], groups[:, second_ends]), axis=-1).reshape(-1, 2)
     return Round(links, np.full(len(links), 1 / groups.shape[1]))
 
 
@@ -144,9 +147,13 @@ def _together(rounds: Iterable[Round]) -> Round:
 
 
 @cache
-def _factors(n: int, most: int) -> tuple[int, ...]:
-    """Return the fewest factors up to ``most`` whose product is ``n``; none if there are no such factors."""
-    if n <= most:
+def _factors(n: int, max_factor: int) -> tuple[int, ...]:
+    """Return the fewest factors up to ``max_factor`` whose product is ``n``, or an empty tuple if there are none."""
+    if n <= max_factor:
         return (n,)
-    candidates = [(f, *rest) for f in range(most, 1, -1) if n % f == 0 and (rest := _factors(n // f, most))]
+    candidates = [
+        (f, *other_factors)
+        for f in range(max_factor, 1, -1)
+        if n % f == 0 and (other_factors := _factors(n // f, max_factor))
+    ]
     return min(candidates, key=len, default=())

@@ -1,8 +1,9 @@
-"""A graph that changes from round to round: the links and mixing weights of each round, and whether they mix.
+"""The links and mixing weights of a time-varying graph in each round, and the speed at which they mix.
 
 A time-varying component selects the links of a base graph that are active in a round, and only these links get
-weights. All of it is a pure function of configuration, seed and round, so every rank computes its own row without a
-message. Ranks reach consensus if the links of some number of consecutive rounds together always connect all ranks.
+weights. Links and weights are a pure function of configuration, seed and round, so every rank computes its own row
+without a message. Ranks reach consensus if the links of some number of consecutive rounds together always connect all
+ranks.
 
 References: Jadbabaie, Lin and Morse, IEEE Transactions on Automatic Control, 2003; Xiao, Boyd and Lall, IPSN, 2005,
 for Metropolis weights on changing graphs.
@@ -29,7 +30,10 @@ __all__ = ["ChangingGraph", "Coverage", "coverage"]
 Indices = NDArray[np.int64]
 Matrix = NDArray[np.float64]
 Rule = Callable[[Any, Indices, int], Any]
-"""(degree, the neighbours' degrees (k,), largest degree of the base graph) -> weights (k,) or one for all"""
+"""A function of a rank's degree, its neighbours' degrees (k,) and the largest degree of the base graph.
+
+It returns the weights (k,), or one weight for all neighbours.
+"""
 
 RULES: Mapping[str, Rule] = MappingProxyType(
     {
@@ -38,17 +42,17 @@ RULES: Mapping[str, Rule] = MappingProxyType(
         "uniform": lambda degree, others, largest: 1.0 / (1.0 + degree),
     }
 )
-"""Weights from the degrees of a round, as in ``network.weights``; 'max-degree' uses that of the base graph."""
+"""The rules of ``network.weights`` for the degrees of one round. 'max-degree' uses the base graph's largest degree."""
 
 
 class _Round(NamedTuple):
     number: int
     active: Mask
-    """(m,) which links are active"""
+    """A mask (m,) of the active links."""
     degree: Indices
-    """(n,) in-degree of each rank"""
+    """The in-degree (n,) of each rank."""
     weights: Vec | None
-    """(m,) weights of the links that the component gives; None: they follow from the degrees"""
+    """The component's own weights (m,) of the links, or None if the weights follow from the degrees."""
 
 
 class ChangingGraph(LinkSchedule):
@@ -80,7 +84,10 @@ class ChangingGraph(LinkSchedule):
     def __init__(
         self, graph: Graph, weights: str, piece: TimeVarying, seed: int = 0, *, inactive_is_missing: bool = False
     ) -> None:
-        """``weights`` is a name. Raises ConfigError or CompatibilityError if round 0 shows that parts do not fit."""
+        """Combine a base graph, the name of a rule for ``weights``, and the time-varying component ``piece``.
+
+        Raises ConfigError or CompatibilityError if round 0 shows that they do not fit together.
+        """
         links = links_of(graph)
         self.directed = links.directed
         self._rule = _rule(weights, self.directed)
@@ -88,18 +95,21 @@ class ChangingGraph(LinkSchedule):
         self.piece = piece
         self.seed = seed
         self.size = links.size
-        """number of ranks"""
-        back = links.reversed()
-        known = np.sort(self._keys(*links.pairs.T))
-        self.links: Indices = np.stack(np.divmod(known, self.size), axis=1)
-        """(m, 2) each (source, target), in lexical order; once and with u < v where the graph is undirected"""
+        """The number of ranks."""
+        reversed_links = links.reversed()
+        link_keys = np.sort(self._keys(*links.pairs.T))
+        self.links: Indices = np.stack(np.divmod(link_keys, self.size), axis=1)
+        """The (source, target) of each link (m, 2), in lexical order. An undirected link appears once, with u < v."""
         self.links.flags.writeable = False
         self._sources = np.split(links.source, links.start[1:-1])
-        self._incoming = np.split(np.searchsorted(known, self._keys(links.source, links.target)), links.start[1:-1])
-        self._outgoing = np.split(np.searchsorted(known, self._keys(back.target, back.source)), back.start[1:-1])
+        self._incoming = np.split(np.searchsorted(link_keys, self._keys(links.source, links.target)), links.start[1:-1])
+        self._outgoing = np.split(
+            np.searchsorted(link_keys, self._keys(reversed_links.target, reversed_links.source)),
+            reversed_links.start[1:-1],
+        )
         self._largest = int(links.degree.max())
-        self._counted, self._uses = 0, np.zeros(len(known), np.int64)
-        """a number of rounds, and (m,) in how many of them each link was active"""
+        self._counted, self._uses = 0, np.zeros(len(link_keys), np.int64)
+        """The number of rounds counted so far, and the number of them (m,) in which each link was active."""
         self._recent = self._draw(0)
         if self._recent.weights is not None and weights != "metropolis":
             raise ConfigError(
@@ -109,56 +119,56 @@ class ChangingGraph(LinkSchedule):
 
     def row(self, rank: int, round: int) -> Links:
         """Return the links and weights of ``rank`` in ``round``."""
-        _, active, degree, given = self._at(round)
-        receives = active[self._incoming[rank]]
+        _, is_active, degree, link_weights = self._at(round)
+        receives = is_active[self._incoming[rank]]
         weights = np.empty(1 + len(receives))
-        if given is None:
+        if link_weights is None:
             weights[1:] = self._rule(degree[rank], degree[self._sources[rank]], self._largest) * receives
         else:
-            weights[1:] = given[self._incoming[rank]]  # 0 where the link is inactive
-        weights[0] = fsum([1.0, *(-weights[1:]).tolist()])  # rounded once: the exact sum of the row is nearest to 1
-        return Links(weights, receives, active[self._outgoing[rank]])
+            weights[1:] = link_weights[self._incoming[rank]]  # An inactive link has the weight 0.
+        weights[0] = fsum([1.0, *(-weights[1:]).tolist()])  # Rounding once keeps the row's sum nearest to 1.
+        return Links(weights, receives, is_active[self._outgoing[rank]])
 
     def messages(self, rank: int, rounds: int) -> int:
-        """Return how many messages ``rank`` sends in the first ``rounds``; the count goes on from the last answer."""
+        """Return the number of messages that ``rank`` sends in the first ``rounds``, updating the last call's count."""
         for round in range(self._counted, rounds):
             self._uses += self.piece.active(self.links, self.size, round, self.seed)
-        for round in range(rounds, self._counted):  # asynchronous ranks of one process are in different rounds
+        for round in range(rounds, self._counted):  # Asynchronous ranks of one process are in different rounds.
             self._uses -= self.piece.active(self.links, self.size, round, self.seed)
         self._counted = rounds
         return int(self._uses[self._outgoing[rank]].sum())
 
     def active(self, round: int) -> Mask:
-        """Return (m,) which of ``links`` are active in a round, read-only."""
+        """Return a read-only mask (m,) of the ``links`` that are active in a round."""
         return self._at(round).active
 
     def matrix(self, round: int) -> Matrix:
-        """Return (n, n) the weights of a round, row i those of rank i; for analysis, as a rank needs its row only."""
+        """Return the mixing matrix (n, n) of a round, for analysis. Rank i needs only row i."""
         matrix = np.zeros((self.size, self.size))
         for rank, sources in enumerate(self._sources):
             matrix[rank, [rank, *sources]] = self.row(rank, round).weights
         return matrix
 
     def _keys(self, source: Indices, target: Indices) -> Indices:
-        """Return a number for each link that rises in the order of ``links``."""
+        """Return an integer key for each link, which increases in the order of ``links``."""
         if not self.directed:
             source, target = np.minimum(source, target), np.maximum(source, target)
         return source * self.size + target
 
     def _at(self, round: int) -> _Round:
-        """Return a round; the last one is cached, because in a simulator all ranks ask for the same one."""
-        recent = self._recent
-        if recent.number != round:
-            recent = self._recent = self._draw(round)
-        return recent
+        """Return the links of a round. The last round is cached, because all simulated ranks ask for the same one."""
+        cached_round = self._recent
+        if cached_round.number != round:
+            cached_round = self._recent = self._draw(round)
+        return cached_round
 
     def _draw(self, round: int) -> _Round:
-        active = self.piece.active(self.links, self.size, round, self.seed)
-        active.flags.writeable = False
-        source, target = self.links[active].T
+        is_active = self.piece.active(self.links, self.size, round, self.seed)
+        is_active.flags.writeable = False
+        source, target = self.links[is_active].T
         degree = np.bincount(target, minlength=self.size)
         degree = degree if self.directed else degree + np.bincount(source, minlength=self.size)
-        return _Round(round, active, degree, self.piece.link_weights(self.links, self.size, round, self.seed))
+        return _Round(round, is_active, degree, self.piece.link_weights(self.links, self.size, round, self.seed))
 
 
 def _rule(weights: str, directed: bool) -> Rule:
@@ -173,53 +183,56 @@ def _rule(weights: str, directed: bool) -> Rule:
 
 
 class Coverage(NamedTuple):
-    """How fast the first rounds of a changing graph connect and mix all ranks."""
+    """The speed at which the first rounds of a time-varying graph connect and mix all ranks."""
 
     rounds: int
-    """number of rounds examined"""
+    """The number of rounds examined."""
     connected_after: int | None
-    """rounds until the links used so far connect all ranks, in both directions; None: not within those rounds"""
+    """The number of rounds until the links used so far connect all ranks strongly, or None if that takes longer."""
     rounds_to_1e6: int | None
-    """rounds until any disagreement has shrunk by a factor of 1e6: counted, or extrapolated from the rate in the rounds
-    examined; None: it does not shrink, or there are more than 200 ranks"""
+    """The number of rounds until any disagreement has shrunk by a factor of 1e6.
+
+    It is counted, or extrapolated from the rounds examined. It is None if the disagreement does not shrink, or if there
+    are more than 200 ranks.
+    """
 
 
-def coverage(changing: ChangingGraph, rounds: int = 200) -> Coverage:
-    """Examine the rounds 0 .. rounds - 1.
+def coverage(changing_graph: ChangingGraph, rounds: int = 200) -> Coverage:
+    """Return the speed at which the rounds 0 .. rounds - 1 connect and mix all ranks.
 
     The disagreement is x minus its mean; after t rounds it has shrunk, from the worst start, by the 2-norm of
     (I - 11'/n) W(t-1) .. W(0). With doubly stochastic weights that is the second singular value of the product.
     """
-    return Coverage(rounds, _connected_after(changing, rounds), _rounds_to_1e6(changing, rounds))
+    return Coverage(rounds, _connected_after(changing_graph, rounds), _rounds_to_1e6(changing_graph, rounds))
 
 
-def _connected_after(changing: ChangingGraph, rounds: int) -> int | None:
-    from scipy.sparse import coo_array  # here, because a run needs none of it
+def _connected_after(changing_graph: ChangingGraph, rounds: int) -> int | None:
+    from scipy.sparse import coo_array  # It is imported late, because a run does not need it.
     from scipy.sparse.csgraph import connected_components
 
-    first = np.full(len(changing.links), rounds)  # the first round in which each link is active
+    first_rounds = np.full(len(changing_graph.links), rounds)  # This is each link's first active round.
     for round in reversed(range(rounds)):
-        first[changing.active(round)] = round
+        first_rounds[changing_graph.active(round)] = round
 
-    def connected(after: int) -> bool:
-        source, target = changing.links[first < after].T
-        union = coo_array((np.ones(len(source)), (source, target)), shape=(changing.size, changing.size))
-        return bool(connected_components(union, changing.directed, "strong", return_labels=False) == 1)
+    def is_connected_after(round_count: int) -> bool:
+        source, target = changing_graph.links[first_rounds < round_count].T
+        union = coo_array((np.ones(len(source)), (source, target)), shape=(changing_graph.size, changing_graph.size))
+        return bool(connected_components(union, changing_graph.directed, "strong", return_labels=False) == 1)
 
-    after = bisect_left(range(rounds + 1), True, key=connected)
-    return after if after <= rounds else None
+    round_count = bisect_left(range(rounds + 1), True, key=is_connected_after)
+    return round_count if round_count <= rounds else None
 
 
-def _rounds_to_1e6(changing: ChangingGraph, rounds: int) -> int | None:
-    n = changing.size
+def _rounds_to_1e6(changing_graph: ChangingGraph, rounds: int) -> int | None:
+    n = changing_graph.size
     if n > 200:
         return None
-    rest = np.eye(n) - 1.0 / n
+    disagreement = np.eye(n) - 1.0 / n
     for round in range(rounds):
-        rest = changing.matrix(round) @ rest
-        rest -= rest.mean(axis=0)
+        disagreement = changing_graph.matrix(round) @ disagreement
+        disagreement -= disagreement.mean(axis=0)
         # The Frobenius norm is cheaper and at most sqrt(n) times as large, so it rules out most rounds.
-        if np.linalg.norm(rest) <= 1e-6 * n**0.5 and np.linalg.norm(rest, 2) <= 1e-6:
+        if np.linalg.norm(disagreement) <= 1e-6 * n**0.5 and np.linalg.norm(disagreement, 2) <= 1e-6:
             return round + 1
-    shrunk = float(np.linalg.norm(rest, 2))
-    return ceil(rounds * log(1e-6) / log(shrunk)) if shrunk < 1.0 - 1e-12 else None
+    contraction = float(np.linalg.norm(disagreement, 2))
+    return ceil(rounds * log(1e-6) / log(contraction)) if contraction < 1.0 - 1e-12 else None

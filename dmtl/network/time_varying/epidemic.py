@@ -1,4 +1,4 @@
-"""A few random neighbours in each round: pushed to, or asked."""
+"""Epidemic learning, in which each rank pushes to, or pulls from, a few random neighbours in each round."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Epidemic(TimeVarying):
     'uniform' a rank takes the mean of its own model and of those that reach it: s on average, sometimes none. On a
     complete graph disagreement shrinks by a constant factor in each round, whatever the number of ranks.
     How many Byzantine ranks are among the senders is chance, and so is how many senders there are: a screen for b of
-    them may meet more, or too few neighbours. ``pull`` fixes the number of senders.
+    them may face more, or too few neighbours. ``pull`` fixes the number of senders.
     Differences from the paper: any directed base graph; all draws follow from the seed, so that a Byzantine rank cannot
     send to more ranks than the others.
 
@@ -40,7 +40,7 @@ class Epidemic(TimeVarying):
         _check("epidemic", self.s)
 
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
-        """Draw for each sender."""
+        """Return a mask of the active links, drawing ``s`` targets for each sender."""
         return _draw_links("epidemic", links, 0, self.s, ranks, round, seed)
 
 
@@ -67,7 +67,7 @@ class Pull(TimeVarying):
         _check("pull", self.s)
 
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
-        """Draw for each receiver."""
+        """Return a mask of the active links, drawing ``s`` sources for each receiver."""
         return _draw_links("pull", links, 1, self.s, ranks, round, seed)
 
     def _list_draw_sizes(self, neighbours: int, ranks: int) -> range:
@@ -76,6 +76,7 @@ class Pull(TimeVarying):
 
 
 def _count_draws(s: int, ranks: int) -> int:
+    """Return ``s``, or log2 of the number of ranks, rounded up, if ``s`` is 0."""
     return s or (ranks - 1).bit_length()
 
 
@@ -85,12 +86,15 @@ def _check(name: str, s: int) -> None:
 
 
 def _draw_links(name: str, links: NDArray[np.int64], end: int, s: int, ranks: int, round: int, seed: int) -> Mask:
-    """Return ``s`` random links of each rank at their source (``end`` 0) or target (1), or all if it has fewer."""
-    if len(links) and not (links[:, 0] > links[:, 1]).any():  # an undirected link is there once, from the lower rank
+    """Return a mask with ``s`` random links of each rank, or all its links if it has fewer.
+
+    The sources draw if ``end`` is 0, and the targets if it is 1.
+    """
+    if len(links) and not (links[:, 0] > links[:, 1]).any():  # Undirected links are listed once, lower rank first.
         raise ConfigError(f"{name!r} needs links with a direction. Use --topology {name} in place of --time-varying.")
-    rank = links[:, end]
-    order = np.lexsort((stream(seed, Purpose.GRAPH, NETWORK, round).random(len(links)), rank))
-    first = np.searchsorted(rank[order], rank[order])  # where the links of each rank begin
-    active = np.zeros(len(links), np.bool_)
-    active[order] = np.arange(len(links)) - first < _count_draws(s, ranks)
-    return active
+    drawing_ranks = links[:, end]
+    order = np.lexsort((stream(seed, Purpose.GRAPH, NETWORK, round).random(len(links)), drawing_ranks))
+    starts = np.searchsorted(drawing_ranks[order], drawing_ranks[order])  # The links of each rank begin at this index.
+    is_active = np.zeros(len(links), np.bool_)
+    is_active[order] = np.arange(len(links)) - starts < _count_draws(s, ranks)
+    return is_active

@@ -30,19 +30,19 @@ class Matching(TimeVarying):
     """
 
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
-        """Return the greedy matching for the random order of this round."""
-        priority = stream(seed, Purpose.GRAPH, NETWORK, round).permutation(len(links))  # 0 comes first
-        taken = np.zeros(len(links), np.bool_)
-        rest = np.arange(len(links))
+        """Return a mask of the links in the greedy matching for the random order of this round."""
+        priority = stream(seed, Purpose.GRAPH, NETWORK, round).permutation(len(links))  # Priority 0 is first.
+        is_matched = np.zeros(len(links), np.bool_)
+        open_links = np.arange(len(links))
         u, v = links.T
-        while len(rest):
-            first = np.full(ranks, len(links))
-            np.minimum.at(first, u, priority)
-            np.minimum.at(first, v, priority)
-            chosen = (first[u] == priority) & (first[v] == priority)
-            taken[rest[chosen]] = True
-            busy = np.zeros(ranks, np.bool_)
-            busy[u[chosen]] = busy[v[chosen]] = True
-            free = ~(busy[u] | busy[v])
-            rest, u, v, priority = rest[free], u[free], v[free], priority[free]
-        return taken
+        while len(open_links):
+            best_priority = np.full(ranks, len(links))
+            np.minimum.at(best_priority, u, priority)
+            np.minimum.at(best_priority, v, priority)
+            is_chosen = (best_priority[u] == priority) & (best_priority[v] == priority)
+            is_matched[open_links[is_chosen]] = True
+            is_busy = np.zeros(ranks, np.bool_)
+            is_busy[u[is_chosen]] = is_busy[v[is_chosen]] = True
+            is_free = ~(is_busy[u] | is_busy[v])
+            open_links, u, v, priority = open_links[is_free], u[is_free], v[is_free], priority[is_free]
+        return is_matched

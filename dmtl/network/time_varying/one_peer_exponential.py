@@ -27,17 +27,20 @@ class OnePeerExponential(TimeVarying):
     """
 
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
-        """Return the links i -> i + 2^(round mod tau); raise ConfigError if the base graph lacks one of any round."""
+        """Return a mask of the links i -> i + 2^(round mod tau).
+
+        Raise ConfigError if the base graph lacks a link that any round needs.
+        """
         tau = (ranks - 1).bit_length()
         if tau == 0:
             return np.zeros(len(links), np.bool_)
         hops = (links[:, 1] - links[:, 0]) % ranks
-        count = np.bincount(hops, minlength=ranks)
+        hop_counts = np.bincount(hops, minlength=ranks)
         for hop in (1 << j for j in range(tau)):
-            if count[hop] != ranks:
+            if hop_counts[hop] != ranks:
                 raise ConfigError(
                     f"'one-peer-exponential' needs directed links from every rank i to i + {hop} mod {ranks}, and the "
                     f"base graph lacks some. Use the topology exponential:directed=true and the weights 'uniform'."
                 )
-        active: Mask = hops == 1 << round % tau
-        return active
+        is_active: Mask = hops == 1 << round % tau
+        return is_active
