@@ -1,7 +1,7 @@
 """The rows of a task with fewer rows than features, in an orthonormal basis of their span.
 
-A likelihood depends on a model only through its projection on that span. So its mode, its evidence and the posterior
-of each row's scores follow from the projected prior, whose matrices have the size of the rows.
+A likelihood depends on a model only through its projection on that span. So the posterior mode, the evidence and the
+posterior of each row's linear predictors follow from the projected prior, whose matrices have the size of the rows.
 """
 
 from __future__ import annotations
@@ -16,25 +16,28 @@ __all__ = ["RowSpan"]
 
 
 class RowSpan:
-    """The projection of models on the span of some rows of classes; the identity where that would save little."""
+    """The projection of models on the span of a task's rows, for classification with fewer rows than features.
+
+    It is the identity for counts, and wherever projecting would save little work.
+    """
 
     def __init__(self, rows: Observations, parameters: int) -> None:
-        count, features = rows.x.shape
+        row_count, features = rows.x.shape
         self.rows = rows
         """The rows with the projected features."""
         self._basis: Mat | None = None
-        # The level of counts has a prior of its own, so it must stay a parameter.
-        if rows.family != "poisson" and parameters > MANY_PARAMETERS and count < features:
+        # The intercept of a count model has a prior of its own, so it must stay a parameter.
+        if rows.family != "poisson" and parameters > MANY_PARAMETERS and row_count < features:
             basis, triangle = np.linalg.qr(rows.x.T)
             self.rows = rows._replace(x=triangle.T)
             self._basis = np.kron(basis, np.eye(parameters // features))
 
     def project(self, model: Vec) -> Vec:
-        """Return the coordinates in the span of a ``model`` (d,)."""
+        """Return the coordinates of a ``model`` (d,) in the basis of the span."""
         return model if self._basis is None else model @ self._basis
 
     def project_covariance(self, covariance: Mat) -> Mat:
-        """Return the covariance of these coordinates, given that (d, d) of the model."""
+        """Return the covariance of the coordinates in the span, given the ``covariance`` (d, d) of the model."""
         return covariance if self._basis is None else self._basis.T @ covariance @ self._basis
 
     def embed(self, coordinates: Vec) -> Vec:

@@ -19,38 +19,38 @@ from dmtl.core.arrays import Mask, Mat, Vec
 __all__ = ["average_own_models"]
 
 UNEVEN = 3.0
-"""The ratio of the deviations of two columns below which a ridge on the own scale is too similar to be worth a fit."""
+"""A ridge on the task's own scale is fitted only if the scales of two columns differ by more than this factor."""
 
 
-def average_own_models(rows: Observations, agreed: Alone, design: Design) -> Alone:
-    """Return the mean over the ridge on the ``agreed`` scale and a task's other own models, by their evidence."""
-    if agreed.varies.sum() < 2:
-        return agreed
+def average_own_models(rows: Observations, common_ridge: Alone, design: Design) -> Alone:
+    """Average the ``common_ridge`` with the task's own-scale ridge and sparse model, weighted by their evidence."""
+    if common_ridge.varies.sum() < 2:
+        return common_ridge
     design = design._replace(groups=(), random=None)
-    centred = (rows.x[:, : len(agreed.centre)] - agreed.centre) * agreed.varies
-    scales = find_own_scales(np.average(centred**2, axis=0, weights=rows.weights)[None])[0]
+    centred_x = (rows.x[:, : len(common_ridge.centre)] - common_ridge.centre) * common_ridge.varies
+    scales = find_own_scales(np.average(centred_x**2, axis=0, weights=rows.weights)[None])[0]
     with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):
-        ridges = [agreed]
-        if scales[agreed.varies].max() > UNEVEN * scales[agreed.varies].min():
-            ridges.append(_fit_columns(rows, agreed, scales, np.ones_like(agreed.varies), design))
+        ridges = [common_ridge]
+        if scales[common_ridge.varies].max() > UNEVEN * scales[common_ridge.varies].min():
+            ridges.append(_fit_columns(rows, common_ridge, scales, np.ones_like(common_ridge.varies), design))
         models = list(ridges)
-        for selected in _select_columns(rows, centred / scales, design):
-            log_prior = np.array(compute_log_prior(int(selected.sum()), len(selected)))
-            models.append(_fit_columns(rows, agreed, scales, selected, design)._replace(log_gain=log_prior))
+        for is_selected in _select_columns(rows, centred_x / scales, design):
+            log_prior = np.array(compute_log_prior(int(is_selected.sum()), len(is_selected)))
+            models.append(_fit_columns(rows, common_ridge, scales, is_selected, design)._replace(log_gain=log_prior))
         if len(models) == 1:
-            return agreed
+            return common_ridge
         log_evidence = np.concatenate([learn_alone_by_laplace(rows, model, design).log_evidence for model in models])
         shares, total_evidence = normalise(log_evidence[None])
-        mean = shares[0] @ np.array([model.model for model in models])
-        likelier = int(log_evidence[: len(ridges)].argmax())
-        log_gain = total_evidence[0] - np.log(len(models)) - log_evidence[likelier]
-        if np.isfinite(mean).all():
-            return ridges[likelier]._replace(model=mean, log_gain=log_gain)
-    return agreed
+        mean_model = shares[0] @ np.array([model.model for model in models])
+        likelier_index = int(log_evidence[: len(ridges)].argmax())
+        log_gain = total_evidence[0] - np.log(len(models)) - log_evidence[likelier_index]
+        if np.isfinite(mean_model).all():
+            return ridges[likelier_index]._replace(model=mean_model, log_gain=log_gain)
+    return common_ridge
 
 
 def _select_columns(rows: Observations, x: Mat, design: Design) -> Iterator[Mask]:
-    """Yield the standardised columns ``x`` that least squares selects for some class, or for the rate of the counts.
+    """Yield a mask of the standardised columns ``x`` that least squares selects for any class, or for the count rate.
 
     Nothing is yielded if no subset is likelier than a model without slopes.
     """
@@ -62,18 +62,18 @@ def _select_columns(rows: Observations, x: Mat, design: Design) -> Iterator[Mask
     targets = targets - np.average(targets, axis=1, weights=weights, keepdims=True)
     products = np.tile((x.T * weights) @ x, (len(targets), 1, 1))
     dof = np.full(len(targets), len(x) - 1.0)
-    sparse = select_forward(products, (targets * weights) @ x, targets**2 @ weights, dof)
-    if (sparse.log_evidence > 0).any():
-        yield np.logical_or.reduce(sparse.selected[sparse.log_evidence > 0])
+    sparse_models = select_forward(products, (targets * weights) @ x, targets**2 @ weights, dof)
+    if (sparse_models.log_evidence > 0).any():
+        yield np.logical_or.reduce(sparse_models.selected[sparse_models.log_evidence > 0])
 
 
-def _fit_columns(rows: Observations, agreed: Alone, scales: Vec, selected: Mask, design: Design) -> Alone:
-    """Return the ridge model of the ``selected`` columns, which are centred and divided by their ``scales``."""
-    slopes = len(scales)
+def _fit_columns(rows: Observations, common_ridge: Alone, scales: Vec, is_selected: Mask, design: Design) -> Alone:
+    """Return the ridge model of the columns with ``is_selected``, which are centred and divided by their ``scales``."""
+    slope_count = len(scales)
     to_model: Mat = np.eye(design.features)
-    to_model[:slopes, :slopes] /= scales
-    to_model[slopes:, :slopes] = -agreed.centre / scales
-    to_model = np.delete(to_model, np.flatnonzero(~selected), axis=1)
+    to_model[:slope_count, :slope_count] /= scales
+    to_model[slope_count:, :slope_count] = -common_ridge.centre / scales
+    to_model = np.delete(to_model, np.flatnonzero(~is_selected), axis=1)
     model, variances = fit_ridge([rows._replace(x=rows.x @ to_model)], design._replace(features=to_model.shape[1]))
     to_model = np.kron(to_model, np.eye(design.scores))
-    return agreed._replace(model=to_model @ model, variances=to_model**2 @ variances)
+    return common_ridge._replace(model=to_model @ model, variances=to_model**2 @ variances)

@@ -16,24 +16,28 @@ __all__ = ["Coding"]
 
 
 class Coding(NamedTuple):
-    """How the user's columns have become the p features of a model."""
+    """The encoding of the user's columns as the p features of a model."""
 
     means: tuple[float, ...]
     deviations: tuple[float, ...]
     """A feature is (value - mean) / deviation."""
     numbers: tuple[int, ...]
-    """The features that are columns of numbers, as the user gave them."""
+    """The indices of the features that are numeric columns of the user's table."""
     levels: tuple[range, ...] = ()
     """The features of each categorical column."""
     target_offset: float = 0.0
-    """What is added to a score, in its own units, to undo the centring of the targets."""
+    """The offset that is added to the linear predictor, in its own units, to undo the centring of the targets."""
 
     def list_effects(self, has_intercept: bool) -> Mat:
-        """Return a row for the score at zero and the first levels, and one for each feature but a first level."""
+        """Return a matrix whose rows express the user's effects as combinations of the model's parameters.
+
+        The first row is the linear predictor where all numeric columns are zero and all categories have their first
+        level. One row follows for each feature that is not a first level.
+        """
         slopes = np.diag(1 / np.array(self.deviations))
         origin = np.zeros(len(slopes))
-        for first, *others in self.levels:
-            origin[first] = 1.0
-            slopes[others] -= slopes[first]
+        for first_level, *other_levels in self.levels:
+            origin[first_level] = 1.0
+            slopes[other_levels] -= slopes[first_level]
         matrix = np.vstack(((origin - self.means) / self.deviations, slopes[origin == 0]))
         return np.column_stack((matrix, np.arange(len(matrix)) == 0)) if has_intercept else matrix

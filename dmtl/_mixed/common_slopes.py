@@ -1,15 +1,15 @@
-"""The candidate with common slopes, for columns whose next value may lie far beyond the rows of a task.
+"""A candidate model with slopes common to all tasks, for columns whose next value may lie far beyond a task's rows.
 
 Theory of operation
 -------------------
 The effect of an amount or a ratio often flattens. Most tasks then have a steep slope, which is right for their rows and
-wild for the first large value. The few tasks that have seen large values have little say in the population, but they
-decide the common slope, that of a model in which only the intercepts differ.
+far too steep for the first large value. The few tasks that have seen large values have little weight in the population,
+but they decide the common slope, that of a model in which only the intercepts differ.
 
 The evidence of a task's rows cannot choose between the two slopes by itself, because it ignores what a mistake costs on
-new rows. So the candidate's weight has the odds p R, as minimises a squared error that is R times as large if the steep
-slope is the wrong one. The stakes R are the variance of the column in the widest task over that in the median task. The
-plausibility p is at most 1, and is the product of three factors:
+new rows. So the candidate's weight has the odds p R, which minimise a squared error that is R times as large if the
+steep slope is the wrong one. The cost ratio R is the variance of the column in the widest task over that in the median
+task. The plausibility p is at most 1, and is the product of three factors:
 
 * the density of the common slope under the task's posterior, relative to the mode;
 * the inverse of the same for the steep slope under learning alone, where learning alone is flatter;
@@ -17,10 +17,10 @@ plausibility p is at most 1, and is the product of three factors:
 
 Densities are Student's, because a few rows do not know their noise.
 
-One liar, or one task in other units, can decide the common slope. But the candidate only flattens the task's slope,
-the stakes are bounded by the quartiles of the tasks, and the Bayes factor rests on ranks and on the weights of
-the screen. Without that factor, no slope is pulled to more than one standard error below that of learning alone, and
-to less in proportion where that slope is over two standard errors from zero.
+One Byzantine task, or one task in other units, can decide the common slope. But the candidate only flattens the task's
+slope, the cost ratio is bounded by the quartiles of the tasks, and the Bayes factor rests on a rank correlation and on
+the weights of the screen. Without that factor, no slope is pulled to more than one standard error below that of
+learning alone, and to less in proportion where that slope is over two standard errors from zero.
 """
 
 from __future__ import annotations
@@ -37,31 +37,35 @@ from dmtl.core.arrays import Block, Mask, Mat, Vec
 __all__ = ["NO_COMMON_SLOPES", "fit_common_slopes", "measure_flattening", "measure_stakes", "move_to_common_slopes"]
 
 IQR_TO_SD = 0.74
-"""The standard deviation of a normal law over its interquartile range."""
+"""The standard deviation of a normal distribution over its interquartile range."""
 NO_COMMON_SLOPES = np.zeros((3, 1))
-"""The slopes, stakes and log Bayes factors of a fit that offers no such candidate."""
+"""The slopes, cost ratios and log Bayes factors of a fit that offers no such candidate."""
 
 
-def measure_stakes(columns: Columns, rows: Vec, design: Design) -> Vec:
-    """Return the stakes (p,) of the columns of tasks with these numbers of ``rows`` (n,); 0 without a long tail.
+def measure_stakes(columns: Columns, row_counts: Vec, design: Design) -> Vec:
+    """Return the cost ratio R (p,) of each column, or 0 for a column without a long tail.
 
-    Where a column varies chiefly between tasks, its large values stay with the large tasks, so the stakes are
-    multiplied by the share of its variance that lies within tasks. Counts get no such discount, because their error
-    grows exponentially with that of a slope.
+    ``row_counts`` (n,) is the number of rows of each task.
+
+    Where a column varies chiefly between tasks, its large values stay with the large tasks, so its ratio is multiplied
+    by the share of its variance that lies within tasks. Counts get no such discount, because their error grows
+    exponentially with that of a slope.
     """
-    varies = (columns.variances > 0) & (rows > 2)[:, None]
-    stakes = np.zeros(varies.shape[1])
-    for column in np.flatnonzero(varies.sum(axis=0) >= max(FEWEST_TASKS, len(rows) / 2)):
-        logarithms = np.log(columns.variances[varies[:, column], column])
-        squared_spread = (IQR_TO_SD * (upper_quartile(logarithms) + upper_quartile(-logarithms))) ** 2
-        by_chance = np.median(2 / (rows[varies[:, column]] - 1.5))
-        widest = min(logarithms.max() - np.median(logarithms), CLEAR * np.sqrt(max(squared_spread - by_chance, 0.0)))
-        if widest > np.log(CLEAR**2):
-            within = columns.variances[:, column].mean()
-            between = columns.means[:, column].var() if design.has_noise else 0.0
-            log_stakes = widest + np.log(within) - np.log(within + between)
-            stakes[column] = np.exp(min(log_stakes, np.log(REJECTED_FACTOR**2)))
-    return stakes
+    is_varying = (columns.variances > 0) & (row_counts > 2)[:, None]
+    cost_ratios = np.zeros(is_varying.shape[1])
+    for column in np.flatnonzero(is_varying.sum(axis=0) >= max(FEWEST_TASKS, len(row_counts) / 2)):
+        log_variances = np.log(columns.variances[is_varying[:, column], column])
+        squared_spread = (IQR_TO_SD * (upper_quartile(log_variances) + upper_quartile(-log_variances))) ** 2
+        chance_variance = np.median(2 / (row_counts[is_varying[:, column]] - 1.5))
+        max_log_ratio = min(
+            log_variances.max() - np.median(log_variances), CLEAR * np.sqrt(max(squared_spread - chance_variance, 0.0))
+        )
+        if max_log_ratio > np.log(CLEAR**2):
+            within_variance = columns.variances[:, column].mean()
+            between_variance = columns.means[:, column].var() if design.has_noise else 0.0
+            log_cost_ratio = max_log_ratio + np.log(within_variance) - np.log(within_variance + between_variance)
+            cost_ratios[column] = np.exp(min(log_cost_ratio, np.log(REJECTED_FACTOR**2)))
+    return cost_ratios
 
 
 def fit_common_slopes(tasks: Tasks, units: Units, to_model: Mat, design: Design) -> Vec:
@@ -76,16 +80,18 @@ def fit_common_slopes(tasks: Tasks, units: Units, to_model: Mat, design: Design)
 
 
 def measure_flattening(variances: Mat, estimate: Estimate, has_tail: Mask) -> Vec:
-    """Return (p,) the log Bayes factors, at least 0, for flatter slopes at larger ``variances`` (n, p).
+    """Return the log Bayes factors (p,), at least 0, for flatter slopes at tasks with larger ``variances`` (n, p).
 
     They are Schwarz's approximation for Spearman's correlation, in which tasks have the weights of the screen.
     """
     steepness = np.sign(estimate.mean.value) * estimate.mean.scores / (np.linalg.norm(estimate.rows.x, axis=1) + TINY)
     z_scores = np.zeros(len(has_tail))
     for column in np.flatnonzero(has_tail & ((variances > 0).sum(axis=0) >= FEWEST_TASKS)):
-        varies = variances[:, column] > 0
-        weights = estimate.weights[varies]
-        ranks = np.array([variances[varies, column], steepness[varies, column]]).argsort(kind="stable").argsort()
+        is_varying = variances[:, column] > 0
+        weights = estimate.weights[is_varying]
+        ranks = (
+            np.array([variances[is_varying, column], steepness[is_varying, column]]).argsort(kind="stable").argsort()
+        )
         products = np.cov(ranks, aweights=weights, ddof=0)
         correlation = products[0, 1] / np.sqrt(products[0, 0] * products[1, 1])
         z_scores[column] = -correlation * np.sqrt(max(weights.sum() ** 2 / (weights @ weights) - 1, 0.0))
@@ -94,46 +100,54 @@ def measure_flattening(variances: Mat, estimate: Estimate, has_tail: Mask) -> Ve
 
 
 def move_to_common_slopes(
-    models: Mat, covariances: Block, alone: Alone, alone_covariances: Block, rows: Vec, means: Mat, common_slopes: Mat
+    models: Mat,
+    covariances: Block,
+    alone: Alone,
+    alone_covariances: Block,
+    row_counts: Vec,
+    means: Mat,
+    common_slopes: Mat,
 ) -> Mat:
-    """Return the moves (n, d) that average the posteriors of n tasks with the candidate.
+    """Return the shifts (n, d) that average the posterior models of n tasks with the candidate of common slopes.
 
     Parameters
     ----------
     models, covariances
         (n, d) and (n, d, d): the posteriors without the candidate.
     alone, alone_covariances
-        Those of learning alone. Other parameters make up for a move by these covariances, which no liar can influence.
+        The models and covariances of learning alone. The other parameters compensate for the shift of a slope according
+        to these covariances, which no Byzantine task can influence.
     rows
         (n,) The number of rows of each task.
     means
         (n, d) The mean of the population, as each task sees it.
     common_slopes
-        (3, p) The slopes, the stakes and the log Bayes factors.
+        (3, p) The slopes, the cost ratios and the log Bayes factors.
     """
-    common, stakes, log_factors = common_slopes
+    slopes, cost_ratios, log_factors = common_slopes
     signs = np.sign(models[:, :-1])
     sizes = np.abs(models[:, :-1])
     # Tasks may really differ, so the candidate flattens a slope by no larger a factor than it flattens the mean.
-    kept_shares = np.abs(common) / np.maximum(np.abs(means[:, :-1]), np.abs(common) + TINY)
-    excesses = np.maximum(sizes - np.maximum(np.abs(common), kept_shares * sizes), 0.0)
-    beyond_alone = sizes - signs * alone.model[:, :-1]
+    flattening_factors = np.abs(slopes) / np.maximum(np.abs(means[:, :-1]), np.abs(slopes) + TINY)
+    excesses = np.maximum(sizes - np.maximum(np.abs(slopes), flattening_factors * sizes), 0.0)
+    excesses_over_alone = sizes - signs * alone.model[:, :-1]
     variances = _get_slope_variances(covariances)
     alone_variances = _get_slope_variances(alone_covariances)
 
-    dof = np.maximum(rows - 1, 1)[:, None]
+    dof = np.maximum(row_counts - 1, 1)[:, None]
     log_plausibility = log_factors + _compute_log_density(excesses, variances, dof)
-    log_plausibility -= _compute_log_density(np.maximum(beyond_alone, 0.0), alone_variances, dof)
-    odds = stakes * np.exp(np.minimum(log_plausibility, 0.0)) * (alone.varies & (excesses > 0))
-    errors = np.sqrt(alone_variances)
-    doubts = 1 / np.maximum(np.abs(alone.model[:, :-1]) / (2 * errors), 1.0)
-    longest = np.maximum(beyond_alone + (doubts + np.sqrt(2 * log_factors)) * errors, 0.0)
-    is_cut = odds * excesses > (1 + odds) * longest
-    odds = np.divide(longest, excesses - longest, out=odds, where=is_cut)
+    log_plausibility -= _compute_log_density(np.maximum(excesses_over_alone, 0.0), alone_variances, dof)
+    odds = cost_ratios * np.exp(np.minimum(log_plausibility, 0.0)) * (alone.varies & (excesses > 0))
+    standard_errors = np.sqrt(alone_variances)
+    error_shares = 1 / np.maximum(np.abs(alone.model[:, :-1]) / (2 * standard_errors), 1.0)
+    max_shifts = np.maximum(excesses_over_alone + (error_shares + np.sqrt(2 * log_factors)) * standard_errors, 0.0)
+    is_cut = odds * excesses > (1 + odds) * max_shifts
+    odds = np.divide(max_shifts, excesses - max_shifts, out=odds, where=is_cut)
 
-    # An observation of a slope with this precision has these odds. All are observed at once, as columns correlate.
+    # The odds act like an observation of the slope with this precision. All slopes move together, since columns
+    # correlate.
     precisions = odds / alone_variances
-    systems = np.eye(len(common)) + precisions[:, :, None] * alone_covariances[:, :-1, :-1]
+    systems = np.eye(len(slopes)) + precisions[:, :, None] * alone_covariances[:, :-1, :-1]
     duals = np.linalg.solve(systems, (-signs * excesses * precisions)[:, :, None])
     moves: Mat = np.vecdot(alone_covariances[:, :, :-1], duals.mT)
     return moves
@@ -145,6 +159,6 @@ def _get_slope_variances(covariances: Block) -> Mat:
 
 
 def _compute_log_density(distances: Mat, variances: Mat, dof: Mat) -> Mat:
-    """Return the log-density of Student's law at these distances from its mode, less that at the mode."""
+    """Return the log-density of Student's t at these ``distances`` from its mode, minus the log-density at the mode."""
     log_densities: Mat = -(dof + 1) / 2 * np.log1p(distances**2 / (dof * variances))
     return log_densities

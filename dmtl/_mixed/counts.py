@@ -1,4 +1,4 @@
-"""The negative binomial law: a count with the mean mu has the variance mu + alpha mu^2, and alpha = 0 is Poisson's.
+"""The negative binomial distribution: a count with the mean mu has the variance mu + alpha mu^2; alpha = 0 is Poisson.
 
 Lawless, "Negative binomial and mixed Poisson regression", Canadian Journal of Statistics 15, 1987.
 """
@@ -18,20 +18,20 @@ __all__ = [
 ]
 
 LARGEST_DISPERSION = 1e3
-"""Beyond it nearly every count is 0, whatever its mean."""
+"""Beyond this dispersion nearly every count is 0, whatever its mean."""
 _NEARLY_POISSON = 1e-4
 """Below this excess of the variance, the terms of the exact score cancel, and its limit is more precise."""
 
 
 def compute_half_deviances(y: Vec, scores: Vec, dispersion: float) -> Vec:
-    """Return the negative log-likelihood (m,) of the means exp(``scores``), less that of the means ``y``."""
+    """Return the negative log-likelihood (m,) of the means exp(``scores``), minus that of the saturated model."""
     log_ratios = np.log1p(dispersion * y) - np.log1p(dispersion * np.exp(scores))
     deviances: Vec = y * (np.log(np.where(y > 0, y, 1)) - scores) - (y + 1 / dispersion) * log_ratios
     return deviances
 
 
 def compute_loss_offsets(y: Vec, dispersion: float) -> Vec:
-    """Return what each row's loss lacks of its negative log-likelihood (m,), and which depends on the dispersion."""
+    """Return the terms (m,) of each row's negative log-likelihood that depend on the dispersion and its loss omits."""
     from scipy.special import gammaln, xlogy
 
     if not dispersion:
@@ -51,10 +51,10 @@ def differentiate_counts(y: Vec, means: Vec, dispersion: float) -> tuple[Vec, Ve
 
 
 def score_dispersion(y: Vec, means: Vec, weights: Vec, leverages: Vec, dispersion: float) -> tuple[float, float]:
-    """Return the derivative of the log-likelihood by alpha, and about its Fisher information.
+    """Return the derivative of the log-likelihood by alpha, and approximately the Fisher information on alpha.
 
     Fitted ``means`` are nearer to the counts than the true ones, by the ``leverages`` (m,) of a unit of weight. The
-    term that makes up for it is the expected derivative of the determinant in Laplace's approximation.
+    term that corrects this bias is the expected derivative of the determinant in Laplace's approximation.
     """
     from scipy.special import digamma
 
@@ -62,8 +62,10 @@ def score_dispersion(y: Vec, means: Vec, weights: Vec, leverages: Vec, dispersio
     scores = ((y - means) ** 2 - y) / stretches**2 / 2
     if dispersion:
         shape = 1 / dispersion
-        exact = shape * (np.log1p(dispersion * means) - digamma(y + shape) + digamma(shape)) + (y - means) / stretches
-        scores = np.where(dispersion * np.maximum(y, means) < _NEARLY_POISSON, scores, shape * exact)
+        exact_scores = (
+            shape * (np.log1p(dispersion * means) - digamma(y + shape) + digamma(shape)) + (y - means) / stretches
+        )
+        scores = np.where(dispersion * np.maximum(y, means) < _NEARLY_POISSON, scores, shape * exact_scores)
     precisions = means / stretches
     information = weights @ (precisions**2 * np.maximum(1 - leverages, 0.0)) / 2
     return float(weights @ (scores + precisions * leverages / 2)), float(information)

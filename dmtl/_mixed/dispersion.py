@@ -2,11 +2,12 @@
 
 Theory of operation
 -------------------
-A summary holds for one value of the dispersion. So it comes with that value, and with what gives the slope of the
-task's likelihood there and Fisher's information. After each pass every rank adds these up and takes one step of Fisher
-scoring, and the summaries of the next pass are made for the new value. Where the steps end, the likelihood is flat.
+A summary is valid for one value of the dispersion. So it comes with that value, and with sums that give the score (the
+derivative of the task's log-likelihood) and the Fisher information at that value. After each pass every rank adds these
+up and takes one step of Fisher scoring, and the summaries of the next pass are made for the new value. The steps
+converge to a stationary point of the likelihood.
 
-With the screen, no task has more information than the upper quartile allows, and a slope far from those of the other
+With the screen, no task has more information than the upper quartile allows, and a score far from those of the other
 tasks loses its weight.
 """
 
@@ -25,16 +26,19 @@ from dmtl.core.arrays import Mat, Vec
 __all__ = ["estimate_dispersion", "report_counts"]
 
 CUT_BELOW = 2.5
-"""The robust z-score beyond which the weight of a low slope falls. Sums of squares have a short lower tail."""
+"""The robust z-score beyond which the weight of a low score falls. Sums of squares have a short lower tail."""
 SIGNIFICANT = 2.0
 LEAST_EXCESS = 0.1
-"""Poisson's law is given up if alpha is so many standard errors above 0, and adds this share of the variance."""
+"""The Poisson model is rejected if alpha is ``SIGNIFICANT`` standard errors above 0 and adds this share of variance."""
 START = 3.0
-"""While no dispersion is known, a task measures so many of its standard errors above 0, and at most at 1."""
+"""While no dispersion is known, a task evaluates its score this many standard errors above 0, and at most at 1."""
 
 
 def report_counts(rows: Observations, model: Vec, covariance: Mat, dispersion: float) -> Vec:
-    """Return a value of the ``dispersion``, and the score and the information of counts with that posterior there."""
+    """Return a task's three ``dispersion_sums``: a dispersion, and the score and the information at that value.
+
+    ``model`` and ``covariance`` are the task's posterior. A ``dispersion`` of 0 is replaced by a starting value.
+    """
     if rows.is_dispersion_given:
         return np.array([rows.dispersion, 0.0, 0.0])
     scores = rows.x @ model + rows.offsets
@@ -48,32 +52,33 @@ def report_counts(rows: Observations, model: Vec, covariance: Mat, dispersion: f
     return np.array([dispersion, *score_dispersion(rows.y, means, rows.weights, leverages, dispersion)])
 
 
-def estimate_dispersion(sums: Mat, strata: Strata | None, rows: Vec, weights: Vec, design: Design) -> float:
+def estimate_dispersion(sums: Mat, strata: Strata | None, row_counts: Vec, weights: Vec, design: Design) -> float:
     """Return the dispersion of the next pass, from the ``dispersion_sums`` of n tasks with the screen's ``weights``."""
-    values = sums[:, 0].clip(0)
+    task_dispersions = sums[:, 0].clip(0)
     scores, informations = (strata.scores, strata.information[:, 1, 1]) if strata else sums[:, 1:].T
-    value = float(np.median(values))
+    median_dispersion = float(np.median(task_dispersions))
     is_informative = np.isfinite(scores) & (informations > screen.TINY)
     if not is_informative.any():
-        return value
+        return median_dispersion
     informations = informations[is_informative]
-    # Tasks that have heard from different neighbours have made their summaries for different values.
-    scores = scores[is_informative] + informations * (values[is_informative] - value)
+    # Tasks that have received different summaries have made their own for different dispersions.
+    scores = scores[is_informative] + informations * (task_dispersions[is_informative] - median_dispersion)
     weights = weights[is_informative]
     if design.robust and len(scores) >= screen.FEWEST_TASKS:
         weights = _weigh_scores(scores, informations, weights)
     if strata:
         joint_information = np.tensordot(weights, strata.information[is_informative], 1)
-        return step_ratio(value, float(weights @ scores), joint_information, len(scores))
+        return step_ratio(median_dispersion, float(weights @ scores), joint_information, len(scores))
     information = float(weights @ informations) + screen.TINY
-    dispersion = float(np.clip(value + weights @ scores / information, 0.0, LARGEST_DISPERSION))
-    # The information of a row is (mu / (1 + alpha mu))^2 / 2. Times alpha, this is the share of the variance it adds.
-    precisions = np.sqrt(2 * informations / rows[is_informative])
+    dispersion = float(np.clip(median_dispersion + weights @ scores / information, 0.0, LARGEST_DISPERSION))
+    # The information of a row is (mu / (1 + alpha mu))^2 / 2. Alpha times mu / (1 + alpha mu) is the share of the
+    # variance that alpha adds.
+    precisions = np.sqrt(2 * informations / row_counts[is_informative])
     excess = dispersion * np.median(precisions)
-    # Poisson counts scatter less than the values assume, and so would the estimate.
-    error = max(1 - np.median(values[is_informative] * precisions), 0.5) / np.sqrt(information)
-    is_clear = dispersion > SIGNIFICANT * error and excess > LEAST_EXCESS
-    return dispersion if is_clear or design.dispersion == "estimated" else 0.0
+    # Poisson counts scatter less than the tasks' dispersions assume, and so would the estimate.
+    standard_error = max(1 - np.median(task_dispersions[is_informative] * precisions), 0.5) / np.sqrt(information)
+    is_significant = dispersion > SIGNIFICANT * standard_error and excess > LEAST_EXCESS
+    return dispersion if is_significant or design.dispersion == "estimated" else 0.0
 
 
 def _weigh_scores(scores: Vec, informations: Vec, weights: Vec) -> Vec:
@@ -85,6 +90,6 @@ def _weigh_scores(scores: Vec, informations: Vec, weights: Vec) -> Vec:
         cuts = np.where(z_scores < 0, CUT_BELOW, screen.CLEAR) * max(
             screen.MAD_TO_SD * float(np.median(np.abs(z_scores))), 1.0
         )
-        lowered: Vec = weights * (cuts / np.maximum(np.abs(z_scores), cuts)) ** 2
-        step = float(lowered @ scores / (lowered @ informations + screen.TINY))
-    return lowered
+        robust_weights: Vec = weights * (cuts / np.maximum(np.abs(z_scores), cuts)) ** 2
+        step = float(robust_weights @ scores / (robust_weights @ informations + screen.TINY))
+    return robust_weights

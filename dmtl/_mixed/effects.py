@@ -34,7 +34,7 @@ from dmtl.core.arrays import Mask, Mat, Vec
 __all__ = ["Effects", "Errors", "Regression", "combine_dof"]
 
 UNLIMITED_DOF = 1e6
-"""Of the noise of classes and counts, which is known."""
+"""The degrees of freedom of the noise of classes and counts, whose variance is known."""
 OUTSIDE = 1e-4
 """The share of a combination's length that rounding may leave in directions which no row determines."""
 
@@ -58,7 +58,7 @@ class Errors(NamedTuple):
     model_dof: Vec
     """The degrees of freedom if the fitted variances were used alone."""
     scatter: Vec
-    """The scatter of the tasks' scores over its expectation; 1 where one or two tasks decide."""
+    """The scatter of the tasks' scores over its expectation, or 1 where one or two tasks decide the effect."""
 
 
 class Regression:
@@ -69,29 +69,30 @@ class Regression:
     """
 
     def __init__(
-        self, tasks: Tasks, estimate: Estimate, design: Design, included: Mask, strata: Strata | None = None
+        self, tasks: Tasks, estimate: Estimate, design: Design, is_included: Mask, strata: Strata | None = None
     ) -> None:
-        """Fit the ``included`` ones of the tasks, under the variances of the ``estimate``."""
+        """Fit the tasks that the mask ``is_included`` selects, under the variances of the ``estimate``."""
         self.design = design
         self._strata = strata
-        self.tasks = tasks = tasks.select(included)
+        self.tasks = tasks = tasks.select(is_included)
         noise = float(np.average(estimate.noises, weights=estimate.weights))
         self._rows = whiten(tasks, np.full(len(tasks.x), noise), tasks.x @ estimate.covariance() @ tasks.x.mT)
         self._between = estimate.covariance()
         self._within_dof = max(float(estimate.residual_dof.sum()), 1.0) if design.has_noise else UNLIMITED_DOF
-        determined, self._undetermined = find_determined(tasks.x)
+        determined_basis, self._undetermined = find_determined(tasks.x)
         self.weights: Vec = np.ones(len(tasks.x))
-        self._solve(self._rows, determined)
+        self._solve(self._rows, determined_basis)
         if design.robust and len(tasks.x) >= screen.FEWEST_TASKS:
             self.weights = screen.weigh_leverage(np.einsum("nrp,nrp->n", self.x, self.x))
             self._solve(self._rows, self.basis)
 
-    def _solve(self, rows: Whitened, determined: Mat) -> None:
+    def _solve(self, rows: Whitened, determined_basis: Mat) -> None:
+        """Set the basis, rows, coefficients and scores of the weighted fit within the span of ``determined_basis``."""
         roots = np.sqrt(self.weights)
-        x = rows.x @ determined * roots[:, None, None]
-        stacked = x.reshape(-1, x.shape[2])
-        normaliser = np.linalg.cholesky(invert(stacked.T @ stacked))
-        self.basis = determined @ normaliser
+        x = rows.x @ determined_basis * roots[:, None, None]
+        all_rows = x.reshape(-1, x.shape[2])
+        normaliser = np.linalg.cholesky(invert(all_rows.T @ all_rows))
+        self.basis = determined_basis @ normaliser
         self.x = x @ normaliser
         y = rows.y * roots[:, None]
         self.coefficients = np.tensordot(y, self.x, 2)
@@ -99,8 +100,8 @@ class Regression:
 
     def determines(self, combinations: Mat) -> Mask:
         """Return whether the rows determine each of the ``combinations`` (m, d) of parameters."""
-        outside = np.linalg.norm(combinations @ self._undetermined, axis=1)
-        is_determined: Mask = outside < OUTSIDE * np.linalg.norm(combinations, axis=1)
+        undetermined_lengths = np.linalg.norm(combinations @ self._undetermined, axis=1)
+        is_determined: Mask = undetermined_lengths < OUTSIDE * np.linalg.norm(combinations, axis=1)
         return is_determined
 
     def convert(self, to_model: Mat, target_variance: float) -> Effects:
@@ -110,8 +111,10 @@ class Regression:
             leverages = self.x @ self.x.mT * self.weights[:, None, None]
             covariance = self.scores.T @ self.scores + np.tensordot(self.x, leverages @ self.x, ((0, 1), (0, 1)))
         basis = to_model @ self.basis
-        free = to_model @ self._undetermined
-        covariance = basis @ covariance @ basis.T + UNDETERMINED * target_variance * free @ free.T
+        undetermined_basis = to_model @ self._undetermined
+        covariance = (
+            basis @ covariance @ basis.T + UNDETERMINED * target_variance * undetermined_basis @ undetermined_basis.T
+        )
         return Effects(basis @ self.coefficients, (covariance + covariance.T) / 2, self.measure(to_model).dof)
 
     def measure(self, combinations: Mat) -> Errors:
@@ -121,12 +124,14 @@ class Regression:
         influences = self.x @ directions * np.sqrt(self.weights)[:, None, None]
         parts = np.einsum("nrm,nrm->nm", influences, influences)
         model_variances = parts.sum(axis=0) + screen.TINY
-        between = self._rows.x @ self._between @ self._rows.x.mT
-        between_shares = np.einsum("nrm,nrm->m", influences, between @ influences) / model_variances
-        observed = np.square(self.scores @ directions).sum(axis=0)
-        hidden = np.einsum("nrm,nrm->m", influences, self.x @ self.x.mT @ influences)
-        expected = model_variances - hidden
-        scatter = np.where(expected > hidden, observed / np.maximum(expected, screen.TINY), 1.0)
+        between_covariances = self._rows.x @ self._between @ self._rows.x.mT
+        between_shares = np.einsum("nrm,nrm->m", influences, between_covariances @ influences) / model_variances
+        observed_variances = np.square(self.scores @ directions).sum(axis=0)
+        hidden_variances = np.einsum("nrm,nrm->m", influences, self.x @ self.x.mT @ influences)
+        expected_variances = model_variances - hidden_variances
+        scatter = np.where(
+            expected_variances > hidden_variances, observed_variances / np.maximum(expected_variances, screen.TINY), 1.0
+        )
         if self.design.is_classical:
             # A variance that is estimated freely is known only from the scatter of the tasks, noise included.
             dof = self._count_dof(2 * between_shares)
@@ -135,35 +140,42 @@ class Regression:
             return Errors(model_variances, dof, dof, scatter)
         model_dof = self._count_dof(between_shares)
         concentrations = np.square(parts / model_variances).sum(axis=0) + screen.TINY
-        dof = combine_dof(concentrations, hidden / model_variances, model_dof)
-        return Errors(observed + hidden, dof, model_dof, scatter)
+        dof = combine_dof(concentrations, hidden_variances / model_variances, model_dof)
+        return Errors(observed_variances + hidden_variances, dof, model_dof, scatter)
 
     def _count_dof(self, between_shares: Vec) -> Vec:
         """Return Satterthwaite's degrees of freedom (m,) for the two strata between and within tasks."""
         shares = np.clip(between_shares, 0.0, 1.0)
         columns = screen.describe_columns(self.tasks, self.design)
-        constant = columns.means[:, ~columns.variances.any(axis=0)]
-        task_level = 1 + np.linalg.matrix_rank(constant - constant.mean(axis=0), 1e-6) if constant.size else 1
-        between_dof = max(float(np.minimum(2 * self.weights, 1.0).sum()) - task_level, 1.0)
+        constant_columns = columns.means[:, ~columns.variances.any(axis=0)]
+        task_level_parameters = (
+            1 + np.linalg.matrix_rank(constant_columns - constant_columns.mean(axis=0), 1e-6)
+            if constant_columns.size
+            else 1
+        )
+        between_dof = max(float(np.minimum(2 * self.weights, 1.0).sum()) - task_level_parameters, 1.0)
         dof: Vec = 1 / (shares**2 / between_dof + (1 - shares) ** 2 / self._within_dof)
         return dof
 
     def add_task_means(self) -> Regression:
         """Return the regression with d - 1 further parameters, the slopes of the tasks' means of the features.
 
-        The first slopes are then the effects within tasks, and the new ones what the effects between tasks add.
+        The first slopes are then the effects within tasks, and the new ones are the effects between tasks minus those
+        within.
         Mundlak, "On the pooling of time series and cross section data", Econometrica 46, 1978.
         """
         means = screen.describe_columns(self.tasks, self.design).means[:, None, :]
-        wider = copy(self)
-        wider._strata = None
-        wider._rows = self._rows._replace(x=np.concatenate((self._rows.x, self._rows.x[:, :, -1:] * means), axis=2))
-        wider._between = np.pad(self._between, (0, means.shape[2]))
-        determined, wider._undetermined = find_determined(
+        extended_regression = copy(self)
+        extended_regression._strata = None
+        extended_regression._rows = self._rows._replace(
+            x=np.concatenate((self._rows.x, self._rows.x[:, :, -1:] * means), axis=2)
+        )
+        extended_regression._between = np.pad(self._between, (0, means.shape[2]))
+        determined_basis, extended_regression._undetermined = find_determined(
             np.concatenate((self.tasks.x, self.tasks.x[:, :, -1:] * means), axis=2)
         )
-        wider._solve(wider._rows, determined)
-        return wider
+        extended_regression._solve(extended_regression._rows, determined_basis)
+        return extended_regression
 
 
 def combine_dof(concentrations: Vec, hidden_shares: Vec, model_dof: Vec) -> Vec:
@@ -171,6 +183,6 @@ def combine_dof(concentrations: Vec, hidden_shares: Vec, model_dof: Vec) -> Vec:
 
     ``concentrations`` are the sums of the squared shares of the tasks in that variance: 1 / n for n equal tasks.
     """
-    observed = np.square(1 - np.clip(hidden_shares, 0.0, 1.0))
-    dof: Vec = np.minimum(1 / (observed * concentrations + (1 - observed) / model_dof), model_dof)
+    observed_weights = np.square(1 - np.clip(hidden_shares, 0.0, 1.0))
+    dof: Vec = np.minimum(1 / (observed_weights * concentrations + (1 - observed_weights) / model_dof), model_dof)
     return dof

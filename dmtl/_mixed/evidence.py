@@ -1,4 +1,4 @@
-"""How a rank weighs candidates, among which learning alone always is, by the evidence of its own rows.
+"""Bayesian averaging of candidate models by the evidence of a rank's own rows. Learning alone is always a candidate.
 
 Theory of operation
 -------------------
@@ -10,13 +10,13 @@ log(1 / s_alone) / m a row. No majority enters this: a thousand tasks that agree
 
 The bound is about the rows at hand. It says something about new rows only under these conditions.
 
-* No candidate depends on the rank's targets. One that echoes them has a high evidence and may be anything elsewhere.
-  So candidates are made from the summaries of other tasks, which were sealed before their authors saw the rank's.
+* No candidate depends on the rank's targets. One that copies them has a high evidence and may predict anything on new
+  rows. So candidates are made from the summaries of other tasks, which were sealed before their authors saw the rank's.
 * New rows are like the old ones. Rows cannot refute a prior about a column that has not varied in them.
 * The loss is the log loss, averaged over the sizes of the training set from 0 to m - 1. The squared error of the final
   model is not bounded by it, and with a handful of rows the bound is weak.
 
-Where they fail, ``limits`` keeps the model between the mixture's and that of learning alone.
+Where these conditions fail, ``limits`` keeps the model between the mixture's and that of learning alone.
 
 Cesa-Bianchi and Lugosi, "Prediction, Learning, and Games", 2006, chapter 9.
 """
@@ -43,15 +43,15 @@ def weigh_candidates(log_evidence: Mat, alone_shares: Vec) -> Mat:
 
 
 def measure_support(log_evidence: Mat, alone_shares: Vec) -> Mat:
-    """Return (n, c) log(1 + the posterior odds of each candidate), if learning alone were its only rival."""
-    finite = np.where(np.isfinite(log_evidence), log_evidence, -1e100)
-    support: Mat = np.logaddexp(0.0, finite - finite[:, :1] + np.log(1 / alone_shares - 1)[:, None])
+    """Return the support (n, c) of each candidate: log(1 + its posterior odds against learning alone)."""
+    finite_evidence = np.where(np.isfinite(log_evidence), log_evidence, -1e100)
+    support: Mat = np.logaddexp(0.0, finite_evidence - finite_evidence[:, :1] + np.log(1 / alone_shares - 1)[:, None])
     return support
 
 
 def normalise(log_weights: Mat) -> tuple[Mat, Vec]:
-    """Return the weights of each row as shares, and the logarithm of their sum."""
-    largest = log_weights.max(axis=1)
-    weights = np.exp(log_weights - largest[:, None])
+    """Return the softmax of each row of ``log_weights``, and the log-sum-exp of each row."""
+    maxima = log_weights.max(axis=1)
+    weights = np.exp(log_weights - maxima[:, None])
     totals = weights.sum(axis=1)
-    return weights / totals[:, None], largest + np.log(totals)
+    return weights / totals[:, None], maxima + np.log(totals)

@@ -1,8 +1,9 @@
-"""What a fit tells a user beyond its predictions. Each part is computed when it is first asked for.
+"""The results of a fit beyond its predictions: flags and effects. Each is computed on first use.
 
-Slopes may differ between honest tasks although the user has named no random slope. Against such a model the honest
-tails would be outliers, and a few large tasks would decide an effect with too small an error. So where that shows, the
-robust fit takes its flags and the weights of its effects from a population in which every slope may differ.
+Slopes may differ between honest tasks although the user has named no random slope. Against such a model honest tasks in
+the tails would be outliers, and a few large tasks would decide an effect with too small an error. So where the data
+show such differences, the robust fit takes its flags and the weights of its effects from a population in which every
+slope may differ.
 """
 
 from __future__ import annotations
@@ -41,22 +42,25 @@ class Findings:
         """(d,) The slopes that could differ between tasks, and that the robust fit takes to be the same."""
         fit = self.fit
         may_vary = np.repeat((fit.columns.variances[fit.used] > 0).sum(axis=0) >= 2, fit.design.scores)
-        omitted: Mask = np.pad(may_vary, (0, fit.design.parameters - len(may_vary))) & ~fit.scales.varying
-        return omitted & fit.design.robust
+        is_omitted: Mask = np.pad(may_vary, (0, fit.design.parameters - len(may_vary))) & ~fit.scales.varying
+        return is_omitted & fit.design.robust
 
     @cached_property
     def _with_all_slopes(self) -> Fit:
-        wider = copy(self.fit)
-        wider.scales = wider.scales._replace(varying=wider.scales.varying | self._omitted)
-        wider.independent, wider.estimate = estimate_population(wider.screened, wider.design, wider.scales)
-        return wider
+        """A copy of the fit in which the omitted slopes may differ between tasks too."""
+        wider_fit = copy(self.fit)
+        wider_fit.scales = wider_fit.scales._replace(varying=wider_fit.scales.varying | self._omitted)
+        wider_fit.independent, wider_fit.estimate = estimate_population(
+            wider_fit.screened, wider_fit.design, wider_fit.scales
+        )
+        return wider_fit
 
     @cached_property
     def included(self) -> Mask:
-        """(n,) The tasks that enter the effects: with the screen those without a flag, if they are the majority."""
+        """(n,) Whether a task enters the effects. The screen leaves out flagged tasks if the others are a majority."""
         fit = self.fit
-        fitting: Mask = fit.used & (self.flags[0] == 0) if fit.design.robust else fit.used
-        return fitting if 2 * fitting.sum() > len(fitting) else fit.used
+        is_eligible: Mask = fit.used & (self.flags[0] == 0) if fit.design.robust else fit.used
+        return is_eligible if 2 * is_eligible.sum() > len(is_eligible) else fit.used
 
     @cached_property
     def regression(self) -> Regression:
@@ -74,7 +78,7 @@ class Findings:
 
     @cached_property
     def effects(self) -> Effects:
-        """The mean without shrinkage, in the coordinates of the ranks' models."""
+        """The population mean without shrinkage, in the coordinates of the ranks' models."""
         fit = self.fit
         effects = self.regression.convert(fit.to_model, fit.scales.target_variance)
         return effects._replace(values=fit.origin + effects.values)
@@ -90,22 +94,26 @@ class Findings:
         regression = self.regression
         x = fit.tasks.x
         mean = regression.basis @ regression.coefficients
-        between = estimate.covariance()
-        values, vectors = decompose(fit.tasks.ranks, x.shape[1], lambda batch: x[batch] @ between @ x[batch].mT)
-        rotated = vectors.mT @ x
-        residuals = np.vecdot(vectors.mT, fit.tasks.y[:, None, :]) - rotated @ mean
+        between_covariance = estimate.covariance()
+        eigenvalues, eigenvectors = decompose(
+            fit.tasks.ranks, x.shape[1], lambda batch: x[batch] @ between_covariance @ x[batch].mT
+        )
+        rotated_x = eigenvectors.mT @ x
+        residuals = np.vecdot(eigenvectors.mT, fit.tasks.y[:, None, :]) - rotated_x @ mean
         noises = fit.spread_over_all(estimate.noises, estimate.noise)
-        variances = WIDTHS[:, None, None] * np.maximum(values, 0.0) + noises[:, None]
+        variances = WIDTHS[:, None, None] * np.maximum(eigenvalues, 0.0) + noises[:, None]
         log_shares = np.log(fit.width_shares + screen.TINY)[:, None] - 1e300 * (fit.width_shares == 0)[:, None]
-        best = (log_shares - (np.log(variances) + residuals**2 / variances).sum(axis=2) / 2).argmax(axis=0)
+        best_widths = (log_shares - (np.log(variances) + residuals**2 / variances).sum(axis=2) / 2).argmax(axis=0)
         to_output = expansion @ fit.to_model
         # With the width c, the deviation is K (y - X mean) for K = c S X' (c X S X' + noise)^-1.
-        covariances = WIDTHS[best, None, None] * (rotated @ (between @ to_output.T))
-        gains = covariances / variances[best, np.arange(len(x)), :, None]
+        covariances = WIDTHS[best_widths, None, None] * (rotated_x @ (between_covariance @ to_output.T))
+        gains = covariances / variances[best_widths, np.arange(len(x)), :, None]
         models = expansion @ fit.origin + to_output @ mean + np.einsum("nr,nrd->nd", residuals, gains)
-        squares = WIDTHS[best, None] * np.vecdot(to_output @ between, to_output) - (gains * covariances).sum(axis=1)
-        if not fit.design.is_classical:  # the error of the mean enters by I - K X
+        squares = WIDTHS[best_widths, None] * np.vecdot(to_output @ between_covariance, to_output) - (
+            gains * covariances
+        ).sum(axis=1)
+        if not fit.design.is_classical:  # The error of the mean enters by I - K X.
             root = to_output @ regression.basis
-            rows = rotated @ regression.basis
+            rows = rotated_x @ regression.basis
             squares += np.vecdot(root, root) + (gains * (rows @ rows.mT @ gains - 2 * rows @ root.T)).sum(axis=1)
         return models, np.sqrt(np.maximum(squares, 0.0))

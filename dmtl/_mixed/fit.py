@@ -1,7 +1,7 @@
-"""From the summaries that a rank holds to its fit of the population.
+"""The fit of the population to the summaries that a rank holds.
 
-The fit is a pure function of the summaries. So ranks that hold the same ones get the same bits, and in one process they
-share the computation.
+The fit is a pure function of the summaries. So ranks that hold the same summaries get bitwise equal results, and in one
+process they share the computation.
 """
 
 from __future__ import annotations
@@ -34,18 +34,18 @@ WIDTH_COUNTS = np.array([0.5, 4.0, 0.5, 0.15, 0.05, 0.02, 0.01])
 MOST_CAMPS = 4
 FEW_TASKS = 8
 WIDE = 50
-"""Up to so many tasks, and beyond so many features, a fit is repeated without each task."""
+"""With at most ``FEW_TASKS`` tasks and more than this many features, the fit is repeated without each task."""
 LATENT_VARIANCE = 3.0
-"""Stands for the variance of the targets where these are classes or counts."""
+"""The value that stands for the variance of the targets where these are classes or counts."""
 TANGLED = 0.01
-"""The share of a column's variance that others must leave, below which its slope needs ten times the usual size."""
+"""A column is collinear if others leave less than this share of its variance. Its slope is then ten times as large."""
 
 
 class Prior(NamedTuple):
-    """What the other tasks say about the model of one task."""
+    """The prior of one task's model, estimated from the other tasks."""
 
     mean: Vec
-    """(d,)"""
+    """(d,) The mean of the population."""
     between: Mat
     """(d, d) The covariance between tasks."""
     uncertainty: Mat
@@ -53,60 +53,68 @@ class Prior(NamedTuple):
     width_shares: Vec
     """The probability of each of ``WIDTHS``."""
     noise: float
+    """The typical noise variance."""
     noise_freedom: float
+    """The degrees of freedom with which the tasks' noise variances scatter around the typical one."""
     dispersion: float = 0.0
     """See ``dmtl._mixed.dispersion``."""
     rivals: tuple[Prior, ...] = ()
-    """What parts of the other tasks say, if they disagree."""
+    """The priors from separate groups of the other tasks, if these groups disagree."""
     has_majority: bool = True
-    """Whether it rests on tasks that agree, and of which there are enough for the screen."""
+    """Whether the prior rests on enough agreeing tasks for the screen to be reliable."""
     attested_sizes: Vec = np.full(1, LARGEST_NUMBER)
-    """(d,) How large each slope may be where a task's rows cannot see it; see ``unseen``."""
+    """(d,) The largest size of each slope in directions that a task's rows do not determine; see ``unseen``."""
     reaches: Vec = np.full(1, LARGEST_NUMBER)
     """(d,) How far each column's values reach from the typical one; see ``unseen``."""
     common_slopes: Mat = NO_COMMON_SLOPES
-    """(3, p) The common slope of each column, its stakes, and the evidence of flattening; see ``common_slopes``."""
+    """(3, p) The common slope of each column, its cost ratio, and the evidence of flattening; see ``common_slopes``."""
     column_variances: Vec = np.zeros(1)
     """(p,) How much each feature usually varies within a task."""
 
 
 class _Group(NamedTuple):
-    """Some tasks of a fit, and their own population."""
+    """A subset of the tasks of a fit, with a population that is fitted to these tasks only."""
 
     members: NDArray[np.int64]
-    """Ascending."""
+    """The indices of the tasks, in ascending order."""
     fit: Fit
     camp: int = 0
-    """A number that the groups have in common which differ only in degree."""
+    """The number of the camp. Groups that differ only in scale have the same number."""
 
-    def prior_for(self, task: int | None, count: int) -> Prior:
-        """Return the prior from the members other than a task. To them, over half of ``count`` tasks are a majority."""
+    def prior_for(self, task: int | None, task_count: int) -> Prior:
+        """Return the prior from the group's members other than ``task``.
+
+        The prior has a majority if ``task`` is a member and the group has over half of all ``task_count`` tasks.
+        """
         index = int(np.searchsorted(self.members, task or 0))
         is_member = index < len(self.members) and self.members[index] == task
-        has_majority = bool(is_member) and 2 * len(self.members) > count
+        has_majority = bool(is_member) and 2 * len(self.members) > task_count
         return self.fit.describe_others(index if is_member else None)._replace(has_majority=has_majority)
 
 
 class Fit:
-    """The population as n summaries show it.
+    """The population that is fitted to the summaries of n tasks.
 
     The iteration works on features that are centred and scaled robustly. ``to_model`` (d, d) takes its vectors to the
     coordinates of the ranks' models, to whose intercept ``origin`` (d,) is added.
     """
 
     def __init__(self, summaries: Sequence[PseudoRows], design: Design, known: Fit | None = None) -> None:
-        """A ``known`` fit is reused if a group of the tasks has exactly its summaries."""
+        """Fit the population. A ``previous_fit`` is reused if a group of the tasks has exactly its summaries."""
         self.design = design
         self._known = known
         self._means_without: dict[int, tuple[Vec, Mat]] = {}
-        given = stack_tasks(summaries)
+        raw_tasks = stack_tasks(summaries)
         self._summaries = summaries
-        self.given_columns = screen.describe_columns(given, design, unit=0.0)
-        """The features before the majority's means are subtracted, beside which those of others may look constant."""
+        self.given_columns = screen.describe_columns(raw_tasks, design, unit=0.0)
+        """The statistics of the uncentred features.
+
+        Beside the majority's means, other tasks' columns may look constant.
+        """
         self.to_model = _standardise(self.given_columns, design)
-        x = given.x @ self.to_model
-        self.origin = _find_level(given._replace(x=x), design)
-        self.tasks = given._replace(x=x, y=given.y - x @ self.origin)
+        x = raw_tasks.x @ self.to_model
+        self.origin = _find_level(raw_tasks._replace(x=x), design)
+        self.tasks = raw_tasks._replace(x=x, y=raw_tasks.y - x @ self.origin)
         self.units = find_other_units(self.tasks, design)
         self.used: Mask = ~self.units.rejected if design.robust else np.ones(len(x), np.bool_)
         """(n,) The tasks that enter the iteration."""
@@ -128,7 +136,7 @@ class Fit:
             self.tasks = self.tasks._replace(x=self.tasks.x @ transform)
 
     def prior_for(self, task: int | None) -> Prior:
-        """Return the prior of a task from the others alone; with None that of a task which is not among the n."""
+        """Return the prior of ``task`` from the other tasks, with its rivals. None means a task outside the fit."""
         rivals = [group.prior_for(task, len(self.used)) for group in self._groups]
         return self.describe_others(task)._replace(rivals=tuple(rivals), has_majority=self.has_majority)
 
@@ -139,21 +147,22 @@ class Fit:
         return bool(len(self.used) - self.used[members].sum() <= len(self.used) // 4)
 
     def describe_others(self, task: int | None) -> Prior:
-        """Return that prior without rivals."""
+        """Return the prior from all tasks other than ``task``, without rivals. None leaves out no task."""
         return self._outside_prior if task is None else self._describe_without(task)
 
     @cached_property
     def _outside_prior(self) -> Prior:
+        """The prior of a task that is not part of the fit, without rivals."""
         return self._describe_without(None)
 
     def _describe_without(self, task: int | None) -> Prior:
         estimate = self.estimate
-        others = self if task is None else self._refit_without(task)
-        mean, between, uncertainty = others.leave_out(task if others is self else None)
+        other_fit = self if task is None else self._refit_without(task)
+        mean, between_covariance, mean_covariance = other_fit.leave_out(task if other_fit is self else None)
         return Prior(
-            others.origin + others.to_model @ mean,
-            others.convert(between),
-            others.convert(uncertainty),
+            other_fit.origin + other_fit.to_model @ mean,
+            other_fit.convert(between_covariance),
+            other_fit.convert(mean_covariance),
             self.width_shares,
             estimate.noise,
             estimate.noise_dof,
@@ -183,23 +192,24 @@ class Fit:
 
     @cached_property
     def _common_slopes(self) -> Mat:
+        """(3, p) The common slopes, their cost ratios and their log Bayes factors; see ``common_slopes``."""
         design = self.design
         # Probabilities and mapped features are bounded, and a user who names the random slopes has chosen the model.
         is_bounded = design.family in ("bernoulli", "categorical") or design.groups
         if is_bounded or design.random is not None or not design.has_intercept:
             return NO_COMMON_SLOPES
-        stakes = measure_stakes(self.given_columns, self.tasks.rows, design)
-        if not stakes.any():
-            return np.repeat(NO_COMMON_SLOPES, len(stakes), axis=1)
+        cost_ratios = measure_stakes(self.given_columns, self.tasks.rows, design)
+        if not cost_ratios.any():
+            return np.repeat(NO_COMMON_SLOPES, len(cost_ratios), axis=1)
         slopes = fit_common_slopes(self.tasks, self.units, self.to_model, design)
-        log_factors = measure_flattening(self.given_columns.variances[self.used], self.estimate, stakes > 0)
-        return np.array([slopes, stakes, log_factors])
+        log_factors = measure_flattening(self.given_columns.variances[self.used], self.estimate, cost_ratios > 0)
+        return np.array([slopes, cost_ratios, log_factors])
 
     def _refit_without(self, task: int) -> Fit:
-        """Return the fit of the other tasks where a few share many features, and otherwise this one.
+        """Return a new fit without ``task`` if a few tasks have many features, and otherwise this fit.
 
         ``leave_out`` keeps the variance of each feature. Among few tasks these variances follow the chance correlations
-        of each, so a task's rows would confirm their own noise.
+        of each task, so a task's rows would confirm their own noise.
         """
         design = self.design
         is_wide = design.features > max(self.tasks.rows[task], WIDE)
@@ -209,39 +219,45 @@ class Fit:
         return self
 
     def leave_out(self, task: int | None) -> tuple[Vec, Mat, Mat]:
-        """Return the mean, the covariance between tasks and that of the mean without a task, by Woodbury's identity."""
+        """Return the mean, the covariance between tasks and the covariance of the mean, all without ``task``.
+
+        The task is removed by Woodbury's identity, without a new fit.
+        """
         estimate = self.estimate
         mean = estimate.mean
-        if self.design.is_classical:  # the textbook predictor takes the fitted mean as known
+        if self.design.is_classical:  # The classical predictor takes the fitted mean as known.
             return mean.value, estimate.covariance(), np.zeros_like(mean.covariance)
         if task is None or not self.used[task]:
             return mean.value, estimate.covariance(), mean.covariance
         index = self._places[task]
-        value, covariance = self._means_without.get(index) or self._estimate_mean_without(index)
-        # Camps and priors both ask for it. It is kept where it takes long, and little more memory than the rows.
+        mean_value, covariance = self._means_without.get(index) or self._estimate_mean_without(index)
+        # Camps and priors both need this result. It is cached where it is slow and takes little more memory than the
+        # rows.
         if estimate.rows.x.shape[1] >= max(LARGE, self.design.parameters / 2):
-            self._means_without[index] = value, covariance
-        return value, estimate.covariance(index), covariance
+            self._means_without[index] = mean_value, covariance
+        return mean_value, estimate.covariance(index), covariance
 
     def _estimate_mean_without(self, index: int) -> tuple[Vec, Mat]:
+        """Return the population mean and its covariance without the used task that has this ``index``."""
         estimate = self.estimate
         mean = estimate.mean
         x = estimate.rows.x[index]
         x = x[: self.screened.ranks[index] if len(x) >= LARGE else None] * np.sqrt(estimate.weights[index])
-        projected = x @ mean.covariance
-        remaining = (1 + 1e-12) * np.eye(len(x)) - projected @ x.T
-        covariance = mean.covariance + projected.T @ np.linalg.solve(remaining, projected)
-        value = mean.value - estimate.weights[index] * covariance @ mean.scores[index]
-        return value, covariance
+        cross_covariance = x @ mean.covariance
+        residual_matrix = (1 + 1e-12) * np.eye(len(x)) - cross_covariance @ x.T
+        covariance = mean.covariance + cross_covariance.T @ np.linalg.solve(residual_matrix, cross_covariance)
+        mean_value = mean.value - estimate.weights[index] * covariance @ mean.scores[index]
+        return mean_value, covariance
 
     @cached_property
     def _places(self) -> list[int]:
-        places: list[int] = (np.cumsum(self.used) - 1).tolist()
-        return places
+        """The index of each task among the tasks that are used."""
+        indices: list[int] = (np.cumsum(self.used) - 1).tolist()
+        return indices
 
     @cached_property
     def camps(self) -> list[NDArray[np.int64]]:
-        """The members of each camp, the largest first; none if the tasks are of one kind."""
+        """The members of each camp, the largest camp first. The list is empty if the tasks form a single camp."""
         members: dict[int, list[int]] = {}
         for group in self._groups:
             members.setdefault(group.camp, []).extend(group.members)
@@ -249,24 +265,25 @@ class Fit:
 
     @cached_property
     def _groups(self) -> tuple[_Group, ...]:
-        """The groups into which the tasks fall; none if they are one population, as they are without the screen.
+        """The groups into which the tasks fall. There are none if the tasks are one population or the screen is off.
 
         A group is divided into its clearest camp and the rest, as long as it has one.
         """
         if not self.design.robust:
             return ()
-        undivided = [_Group(np.arange(len(self.used)), self)]
+        queue = [_Group(np.arange(len(self.used)), self)]
         groups: list[_Group] = []
-        while undivided:
-            group = undivided.pop(0)
-            count = len(groups) + len(undivided) + 1
-            parts = self._divide(group, new_camp=count) if count < MOST_CAMPS else []
-            undivided += parts
+        while queue:
+            group = queue.pop(0)
+            group_count = len(groups) + len(queue) + 1
+            parts = self._divide(group, new_camp=group_count) if group_count < MOST_CAMPS else []
+            queue += parts
             if not parts and group.fit is not self:
                 groups.append(group)
         return tuple(groups)
 
     def _fit_part(self, members: NDArray[np.int64]) -> Fit:
+        """Return the fit of these ``members`` only, which is the previous fit if that has the same summaries."""
         summaries = [self._summaries[task] for task in members]
         if self._known and list(map(id, summaries)) == list(map(id, self._known._summaries)):
             return self._known
@@ -279,21 +296,28 @@ class Fit:
         return find_camp(Fitted(self.tasks, self.given_columns.variances, self.design, *population))
 
     def _divide(self, group: _Group, new_camp: int) -> list[_Group]:
+        """Return the clearest camp of a ``group`` and its other tasks as groups, or an empty list if it has no camp.
+
+        The smaller part gets the number ``new_camp``, unless it consists of a few outliers or differs only in scale. A
+        part with a single task is dropped.
+        """
         fit = group.fit
         with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Hostile numbers can break the arithmetic.
             if (is_member := fit._clearest_camp) is not None:
                 parts = sorted((group.members[is_member], group.members[~is_member]), key=len, reverse=True)
                 fits = [self._fit_part(part) for part in parts if len(part) > 1]
-                models = np.array([np.linalg.solve(fit.to_model, one.describe_others(None).mean) for one in fits])
-                noises = np.array([one.estimate.noise for one in fits])
-                are_outliers = len(parts[1]) < np.clip(len(is_member) / 10, 2, SMALLEST_CAMP)
-                is_one_camp = are_outliers or differ_in_degree(fit.screened, self.design, models, noises, fit.tasks)
+                models = np.array(
+                    [np.linalg.solve(fit.to_model, part_fit.describe_others(None).mean) for part_fit in fits]
+                )
+                noises = np.array([part_fit.estimate.noise for part_fit in fits])
+                is_few_outliers = len(parts[1]) < np.clip(len(is_member) / 10, 2, SMALLEST_CAMP)
+                is_one_camp = is_few_outliers or differ_in_degree(fit.screened, self.design, models, noises, fit.tasks)
                 return [*map(_Group, parts, fits, (group.camp, group.camp if is_one_camp else new_camp))]
         return []
 
     @cached_property
     def dispersion(self) -> float:
-        """The dispersion that the tasks share; 0 if the design has none."""
+        """The dispersion that the tasks share, or 0 if the design has none."""
         if self.design.dispersion == "none":
             return 0.0
         sums = self._dispersion_sums
@@ -306,27 +330,27 @@ class Fit:
 
     @cached_property
     def strata(self) -> Strata | None:
-        """What the tasks say about the variance of their groups of rows; None without groups."""
+        """The tasks' scores and information on the variance of their groups of rows, or None without groups."""
         if self.design.is_exact or not self.design.has_noise:
             return None
         tasks = self.tasks.select(self.used)
         return measure_strata(tasks, self._dispersion_sums, self.estimate, self.to_model, self.origin)
 
-    def spread_over_all(self, values: Vec, otherwise: float) -> Vec:
-        """Return (n,) the ``values`` of the tasks that are used, and ``otherwise`` for the rejected ones."""
-        spread = np.full(len(self.used), otherwise)
-        spread[self.used] = values
-        return spread
+    def spread_over_all(self, values: Vec, fill_value: float) -> Vec:
+        """Return an array (n,) with the ``values`` of the used tasks, and ``fill_value`` for the rejected ones."""
+        all_values = np.full(len(self.used), fill_value)
+        all_values[self.used] = values
+        return all_values
 
     @cached_property
     def columns(self) -> screen.Columns:
-        """The centred and scaled features of all tasks."""
+        """The means and variances of the centred and scaled features of all tasks."""
         return screen.describe_columns(self.tasks, self.design)
 
     def convert(self, covariance: Mat) -> Mat:
         """Return a covariance (d, d) in the coordinates of the ranks' models."""
-        converted: Mat = self.to_model @ covariance @ self.to_model.T
-        return converted
+        model_covariance: Mat = self.to_model @ covariance @ self.to_model.T
+        return model_covariance
 
     @cached_property
     def width_shares(self) -> Vec:
@@ -339,9 +363,9 @@ class Fit:
             loadings = estimate.compute_loadings(batch)
             return loadings @ loadings.mT
 
-        values, vectors = decompose(self.screened.ranks, self.screened.x.shape[1], compute_covariances)
-        squares = np.square(estimate.mean.residuals[:, None, :] @ vectors)
-        variances = np.maximum(1 + (WIDTHS[:, None] - 1) * values[:, None, :], 1e-12)
+        eigenvalues, eigenvectors = decompose(self.screened.ranks, self.screened.x.shape[1], compute_covariances)
+        squares = np.square(estimate.mean.residuals[:, None, :] @ eigenvectors)
+        variances = np.maximum(1 + (WIDTHS[:, None] - 1) * eigenvalues[:, None, :], 1e-12)
         log_evidence = -(np.log(variances) + squares / variances).sum(axis=2) / 2
         evidence = np.exp(log_evidence - log_evidence.max(axis=1, keepdims=True))
         shares: Vec = WIDTH_COUNTS / WIDTH_COUNTS.sum()
@@ -355,17 +379,17 @@ class Fit:
 def _standardise(columns: screen.Columns, design: Design) -> Mat:
     """Return the map (d, d) from parameters of centred and scaled features to those of the given ones."""
     transform = np.eye(design.features)
-    slopes = np.arange(columns.means.shape[1])
+    slope_indices = np.arange(columns.means.shape[1])
     centres = np.median(columns.means, axis=0)
     squares = columns.variances + (columns.means - centres) ** 2
-    varies = squares > (1e-7 * centres) ** 2 + 1e-24
-    scales = np.ones(len(slopes))
-    if not design.groups:  # mapped features have their prior in their scale
-        for column in np.flatnonzero(varies.any(axis=0)):
-            scales[column] = np.sqrt(screen.upper_quartile(squares[varies[:, column], column]))
-    transform[slopes, slopes] = 1 / scales
+    is_varying = squares > (1e-7 * centres) ** 2 + 1e-24
+    scales = np.ones(len(slope_indices))
+    if not design.groups:  # The scale of a mapped feature encodes its prior.
+        for column in np.flatnonzero(is_varying.any(axis=0)):
+            scales[column] = np.sqrt(screen.upper_quartile(squares[is_varying[:, column], column]))
+    transform[slope_indices, slope_indices] = 1 / scales
     if design.has_intercept:
-        transform[-1, slopes] = -centres / scales
+        transform[-1, slope_indices] = -centres / scales
     return np.kron(transform, np.eye(design.scores))
 
 
@@ -386,7 +410,9 @@ def _rescale_skewed(tasks: Tasks, units: Units, design: Design) -> Mat | None:
 
 
 def _untangle(tasks: Tasks, design: Design) -> Mat | None:
-    """Return a map (d, d) that replaces a column by the little that earlier ones leave of it, if that little matters.
+    """Return a map (d, d) that replaces nearly collinear columns by their residuals on earlier columns, or None.
+
+    A column is replaced only if its residual clearly explains a part of the targets.
 
     A year and its square are nearly the same column, so their slopes are huge and opposite, and the prior would shrink
     the curve away. Columns that differ by mere noise stay as they are, since there shrinking is right.
@@ -400,43 +426,46 @@ def _untangle(tasks: Tasks, design: Design) -> Mat | None:
     gram[-1, -1] += shares @ tasks.residuals
     squares = np.diagonal(gram).copy()
     remainders = np.eye(len(gram))
-    untangling = np.eye(design.features)
-    explained = np.zeros(design.features)
+    transform = np.eye(design.features)
+    explained_squares = np.zeros(design.features)
     # Gram-Schmidt, with the constant first and the targets last.
     for column in np.roll(np.arange(design.features), 1):
-        left = gram[column, column]
-        if left <= ROUNDING * squares[column]:
+        residual_square = gram[column, column]
+        if residual_square <= ROUNDING * squares[column]:
             continue
-        if left < TANGLED * squares[column] and column not in (design.random or ()):
-            untangling[:, column] = remainders[:-1, column] * np.sqrt(squares[column] / left)
-            explained[column] = gram[column, -1] ** 2 / left
-        slopes = gram[column] / left
+        if residual_square < TANGLED * squares[column] and column not in (design.random or ()):
+            transform[:, column] = remainders[:-1, column] * np.sqrt(squares[column] / residual_square)
+            explained_squares[column] = gram[column, -1] ** 2 / residual_square
+        slopes = gram[column] / residual_square
         remainders -= np.outer(remainders[:, column], slopes)
         gram -= np.outer(gram[column], slopes)
     noise = max(gram[-1, -1], 0.0) / (shares @ tasks.rows) if design.has_noise else 1.0
-    matters = explained > screen.CLEAR**2 * noise
-    return np.where(matters, untangling, np.eye(design.features)) if matters.any() else None
+    is_significant = explained_squares > screen.CLEAR**2 * noise
+    return np.where(is_significant, transform, np.eye(design.features)) if is_significant.any() else None
 
 
 def _find_level(tasks: Tasks, design: Design) -> Vec:
     """Return the model (d,) that predicts the median of the tasks' mean targets; zeros for classes and counts."""
     origin = np.zeros(design.parameters)
     if design.has_noise and design.has_intercept:
-        constant = tasks.x[:, :, -1]
-        origin[-1] = np.median(np.vecdot(constant, tasks.y) / (np.vecdot(constant, constant) + screen.TINY))
+        constant_column = tasks.x[:, :, -1]
+        origin[-1] = np.median(
+            np.vecdot(constant_column, tasks.y) / (np.vecdot(constant_column, constant_column) + screen.TINY)
+        )
     return origin
 
 
 def _find_scales(tasks: Tasks, design: Design) -> Scales:
+    """Return the typical variances of targets and slopes, and a mask of the parameters that may differ by task."""
     columns = screen.describe_columns(tasks, design)
     squares = (np.vecdot(tasks.y, tasks.y) + tasks.residuals) / tasks.rows
-    typical = float(screen.upper_quartile(squares)) or float(squares.max()) or 1.0
-    target_variance = typical if design.has_noise else LATENT_VARIANCE
+    typical_square = float(screen.upper_quartile(squares)) or float(squares.max()) or 1.0
+    target_variance = typical_square if design.has_noise else LATENT_VARIANCE
     feature_variance = float(np.median((columns.variances + columns.means**2).sum(axis=1))) or 1.0
     # A slope cannot differ between tasks if its column hardly ever varies within one.
-    varying = (columns.variances > 0).sum(axis=0) >= 2
+    is_varying = (columns.variances > 0).sum(axis=0) >= 2
     if design.random is not None:
-        varying = np.isin(np.arange(len(varying)), design.random)
+        is_varying = np.isin(np.arange(len(is_varying)), design.random)
     if design.has_intercept:
-        varying = np.append(varying, design.has_levels)
-    return Scales(target_variance, target_variance / feature_variance, np.repeat(varying, design.scores))
+        is_varying = np.append(is_varying, design.has_levels)
+    return Scales(target_variance, target_variance / feature_variance, np.repeat(is_varying, design.scores))

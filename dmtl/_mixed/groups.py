@@ -8,7 +8,7 @@ sums of products W within the groups, its summary is
 
     W + sum_j c_j m_j m_j',    c_j = n_j / (1 + rho n_j),
 
-which is that of independent rows. So the population is fitted as without groups. The task also tells minus the
+which is that of independent rows. So the population is fitted as without groups. The task also sends minus the
 derivative of the summary by rho, T = sum_j c_j^2 m_j m_j', and the sums of the c_j, c_j^2 and c_j^3. From these any
 rank computes the slope of the restricted likelihood in rho, and takes a step of Fisher scoring for the next pass.
 
@@ -32,16 +32,16 @@ from dmtl.core.arrays import Block, Mat, Vec
 __all__ = ["GroupedRows", "Strata", "count_dof", "measure_strata", "pack_sums", "step_ratio", "unpack_sums"]
 
 LEAST_SHARE = 0.02
-"""Of the noise and of the information on rho, which a step must leave so that it stays finite."""
+"""The least share of the noise and of the information on rho that a step must leave, so that the step stays finite."""
 
 
 class GroupedRows(NamedTuple):
-    """The rows of a task, with their targets as the last of q + 1 columns."""
+    """The sums of a task's rows within and by groups. The targets are the last of q + 1 columns."""
 
     within: Mat
-    """(q + 1, q + 1) W"""
+    """(q + 1, q + 1) The sums of products W within the groups."""
     means: Mat
-    """(groups, q + 1)"""
+    """(groups, q + 1) The weighted means of each group."""
     sizes: Vec
     """(groups,) The sum of the weights in each group."""
     rows: int
@@ -54,8 +54,8 @@ class GroupedRows(NamedTuple):
         columns = np.column_stack((rows.x, rows.y))
         sizes = np.bincount(groups, rows.weights).astype(np.float64)
         means = np.column_stack([np.bincount(groups, rows.weights * column) / sizes for column in columns.T])
-        centred = columns - means[groups]
-        return cls((centred.T * rows.weights) @ centred, means, sizes, len(rows.y))
+        centred_columns = columns - means[groups]
+        return cls((centred_columns.T * rows.weights) @ centred_columns, means, sizes, len(rows.y))
 
     def summarise(self, ratio: float | None = None) -> Summary:
         """Return the summary for a ``ratio`` rho; by default a group varies as much as an average row."""
@@ -68,12 +68,12 @@ class GroupedRows(NamedTuple):
 
 
 def pack_sums(numbers: Vec, derivative: Mat) -> Vec:
-    """Return rho and the three sums, followed by the upper triangle of T."""
+    """Return one vector of the four ``numbers`` (rho and the three sums) and the upper triangle of the matrix T."""
     return np.concatenate((numbers, derivative[np.triu_indices(len(derivative))]))
 
 
 def unpack_sums(sums: Mat, parameters: int) -> tuple[Mat, Block]:
-    """Return the four numbers (..., 4) and T (..., d + 1, d + 1) of one or several tasks."""
+    """Undo ``pack_sums``: return the four numbers (..., 4) and T (..., d + 1, d + 1) of one or several tasks."""
     rows, columns = np.triu_indices(parameters + 1)
     derivatives = np.zeros((*sums.shape[:-1], parameters + 1, parameters + 1))
     derivatives[..., rows, columns] = derivatives[..., columns, rows] = sums[..., 4:]
@@ -81,18 +81,21 @@ def unpack_sums(sums: Mat, parameters: int) -> tuple[Mat, Block]:
 
 
 class Strata(NamedTuple):
-    """What n tasks say about a factor of the noise, a change of rho, and a factor of the covariance between tasks."""
+    """The scores and the information of n tasks for three variance parameters.
+
+    These are a factor of the noise variance, a change of rho, and a factor of the covariance between tasks.
+    """
 
     scores: Vec
-    """(n,) The slope of each task's restricted log-likelihood in rho."""
+    """(n,) The derivative of each task's restricted log-likelihood by rho."""
     information: Block
-    """(n, 3, 3) Fisher's information on the three."""
+    """(n, 3, 3) The Fisher information on the three parameters."""
     derivatives: Block
-    """(3, d, d) Minus the derivatives by them of the precision of the population mean."""
+    """(3, d, d) Minus the derivatives of the precision of the population mean by the three parameters."""
 
 
 def measure_strata(tasks: Tasks, sums: Mat, estimate: Estimate, to_model: Mat, origin: Vec) -> Strata:
-    """Return the strata of the tasks of an ``estimate``, whose parameters v are the models origin + to_model v.
+    """Return the ``Strata`` of the tasks of an ``estimate``, whose parameters v stand for origin + to_model v.
 
     In units of a task's noise its rows have the precision M = (I + XBX')^-1, and the three derivatives of their
     covariance are I, A and XBX', where X'AX is the part of T without the targets. Information is tr(M . M .) / 2.
@@ -100,44 +103,57 @@ def measure_strata(tasks: Tasks, sums: Mat, estimate: Estimate, to_model: Mat, o
     size = len(origin)
     conversion = np.block([[to_model, -origin[:, None]], [np.zeros(size), np.ones(1)]])
     numbers, derivatives = unpack_sums(sums, size)
-    _, first, second, third = numbers.T
+    _, first_sums, second_sums, third_sums = numbers.T
     derivatives = conversion.T @ derivatives @ conversion
     noises = estimate.noises[:, None, None]
     curvatures = tasks.x.mT @ tasks.x
-    between = estimate.covariance() / noises
-    kept = np.linalg.inv(np.eye(size) + between @ curvatures)  # MX = X kept
-    posteriors = kept @ between
+    between_covariances = estimate.covariance() / noises
+    shrinkage = np.linalg.inv(np.eye(size) + between_covariances @ curvatures)  # MX = X shrinkage
+    posteriors = shrinkage @ between_covariances
     gradients = np.vecdot(tasks.x.mT, (tasks.y - tasks.x @ estimate.mean.value)[:, None, :])
     models = np.column_stack((estimate.mean.value + np.vecdot(posteriors, gradients[:, None, :]), -np.ones(len(sums))))
-    observed = np.einsum("ni,nij,nj->n", models, derivatives, models).clip(0) / estimate.noises
+    observed_squares = np.einsum("ni,nij,nj->n", models, derivatives, models).clip(0) / estimate.noises
 
-    def trace(matrices: Block) -> Vec:
+    def compute_traces(matrices: Block) -> Vec:
         traces: Vec = np.trace(matrices, axis1=1, axis2=2)
         return traces
 
-    fitted = posteriors @ curvatures
-    fitted_groups = posteriors @ derivatives[:, :-1, :-1]
-    expected = np.column_stack((tasks.rows - trace(fitted), first - trace(fitted_groups), trace(fitted)))
+    hat_matrices = posteriors @ curvatures
+    group_hat_matrices = posteriors @ derivatives[:, :-1, :-1]
+    expected_squares = np.column_stack(
+        (
+            tasks.rows - compute_traces(hat_matrices),
+            first_sums - compute_traces(group_hat_matrices),
+            compute_traces(hat_matrices),
+        )
+    )
     information = np.empty((len(sums), 3, 3))
-    information[:, 2, 2] = trace(fitted @ fitted)
-    information[:, 0, 2] = expected[:, 2] - information[:, 2, 2]
-    information[:, 1, 2] = trace(fitted_groups) - trace(fitted @ fitted_groups)
-    information[:, 0, :2] = expected[:, :2] - information[:, :2, 2]
+    information[:, 2, 2] = compute_traces(hat_matrices @ hat_matrices)
+    information[:, 0, 2] = expected_squares[:, 2] - information[:, 2, 2]
+    information[:, 1, 2] = compute_traces(group_hat_matrices) - compute_traces(hat_matrices @ group_hat_matrices)
+    information[:, 0, :2] = expected_squares[:, :2] - information[:, :2, 2]
     # X'AAX is taken to be a multiple of X'AX, which changes only the length of the step.
-    information[:, 1, 1] = second - 2 * third / second * trace(fitted_groups) + trace(fitted_groups @ fitted_groups)
-    of_noise = kept.mT @ curvatures @ kept
-    parts = np.stack((of_noise, kept.mT @ derivatives[:, :-1, :-1] @ kept, curvatures @ kept - of_noise)) / noises
+    information[:, 1, 1] = (
+        second_sums
+        - 2 * third_sums / second_sums * compute_traces(group_hat_matrices)
+        + compute_traces(group_hat_matrices @ group_hat_matrices)
+    )
+    noise_part = shrinkage.mT @ curvatures @ shrinkage
+    parts = (
+        np.stack((noise_part, shrinkage.mT @ derivatives[:, :-1, :-1] @ shrinkage, curvatures @ shrinkage - noise_part))
+        / noises
+    )
     # The population mean uses up degrees of freedom, each in one stratum.
-    used = np.einsum("snij,ij->ns", parts, estimate.mean.covariance)
-    used_shares = np.clip(np.nan_to_num(used / expected), 0.0, 1.0)
+    used_dof = np.einsum("snij,ij->ns", parts, estimate.mean.covariance)
+    used_shares = np.clip(np.nan_to_num(used_dof / expected_squares), 0.0, 1.0)
     information *= (1 - np.maximum(used_shares[:, :, None], used_shares[:, None, :])) / 2
-    scores = (observed - expected[:, 1] + used[:, 1]) / 2
+    scores = (observed_squares - expected_squares[:, 1] + used_dof[:, 1]) / 2
     return Strata(scores, _make_semidefinite(information), parts.sum(axis=1))
 
 
-def step_ratio(ratio: float, score: float, information: Mat, tasks: int) -> float:
-    """Return rho after a step, given its score and the information (3, 3) of so many tasks."""
-    system = _regularise(information, tasks)
+def step_ratio(ratio: float, score: float, information: Mat, task_count: int) -> float:
+    """Return rho after one step of Fisher scoring, given its score and the information (3, 3) of all tasks."""
+    system = _regularise(information, task_count)
     slopes = np.array([0.0, score, 0.0])
     step = np.linalg.solve(system, slopes)
     if step[2] < -1:  # The variance between tasks would be negative.
@@ -154,19 +170,23 @@ def count_dof(strata: Strata, covariances: Mat) -> Vec:
     return dof
 
 
-def _regularise(information: Mat, tasks: int) -> Mat:
+def _regularise(information: Mat, task_count: int) -> Mat:
+    """Return the ``information`` (3, 3) with small additions to its diagonal, so that it can be inverted safely."""
     # A variance without information is at its bound of zero, and stays there.
-    system: Mat = information + np.diag([TOLERANCE, TOLERANCE * information[1, 1] + 1e-300, TOLERANCE * tasks])
+    system: Mat = information + np.diag([TOLERANCE, TOLERANCE * information[1, 1] + 1e-300, TOLERANCE * task_count])
     system[1, 1] += max(LEAST_SHARE * system[1, 1] - 1 / np.linalg.inv(system)[1, 1], 0.0)
     return system
 
 
-def _make_semidefinite(upper: Block) -> Block:
-    """Return the symmetric matrices of these upper triangles without negative eigenvalues, which a liar could cause."""
-    matrices = np.triu(upper) + np.triu(upper, 1).mT
+def _make_semidefinite(upper_triangles: Block) -> Block:
+    """Return the symmetric matrices of these upper triangles, with negative eigenvalues set to zero.
+
+    The summary of a Byzantine task could cause such eigenvalues.
+    """
+    matrices = np.triu(upper_triangles) + np.triu(upper_triangles, 1).mT
     matrices[~np.isfinite(matrices).all(axis=(1, 2))] = 0.0
     roots = np.sqrt(np.abs(matrices).max(axis=2) + 1e-100)
     scales = roots[:, :, None] * roots[:, None, :]
-    values, vectors = np.linalg.eigh(matrices / scales)
-    semidefinite: Block = (vectors * values.clip(0)[:, None, :]) @ vectors.mT * scales
-    return semidefinite
+    eigenvalues, eigenvectors = np.linalg.eigh(matrices / scales)
+    semidefinite_matrices: Block = (eigenvectors * eigenvalues.clip(0)[:, None, :]) @ eigenvectors.mT * scales
+    return semidefinite_matrices

@@ -1,7 +1,8 @@
 """Derivatives of the likelihood of a rank's own rows.
 
-A model is a matrix of q features by c scores, row by row, with the intercepts last. The scores of more than two classes
-are determined only up to their sum, so they are written as c = classes - 1 orthonormal contrasts.
+A model is a matrix of q features by c scores (linear predictors), stored row by row, with the intercepts last. The
+scores of more than two classes are determined only up to their sum, so they are written as c = classes - 1 orthonormal
+contrasts.
 """
 
 from __future__ import annotations
@@ -18,18 +19,18 @@ from dmtl.core.arrays import Block, Mat, Vec
 __all__ = ["Quadratic", "class_contrasts", "expand", "negative_log_likelihood"]
 
 LARGEST_LOG_RATE = 50.0
-"""A step of Newton's method may overshoot, and must not overflow."""
+"""The cap on a log rate, because a step of Newton's method may overshoot and must not overflow."""
 LEAST_CURVATURE = 1e-4
-"""A row whose class is certain under one model is not certain under all others."""
+"""The floor on a row's curvature, because a class that is certain under one model is not certain under all others."""
 
 
 class Quadratic(NamedTuple):
     """The function w'Hw / 2 - h'w, which stands for a negative log-likelihood."""
 
     curvature: Mat
-    """(d, d) H"""
+    """(d, d) The matrix H."""
     linear: Vec
-    """(d,) h"""
+    """(d,) The vector h."""
 
 
 @cache
@@ -38,8 +39,8 @@ def class_contrasts(classes: int) -> Mat:
     contrasts = np.triu(np.ones((classes, classes - 1)))
     steps = np.arange(1, classes)
     contrasts[steps, steps - 1] = -steps
-    normalised: Mat = contrasts / np.sqrt(steps * (steps + 1))
-    return normalised
+    unit_contrasts: Mat = contrasts / np.sqrt(steps * (steps + 1))
+    return unit_contrasts
 
 
 def negative_log_likelihood(rows: Observations, model: Vec) -> float:
@@ -53,7 +54,9 @@ def negative_log_likelihood(rows: Observations, model: Vec) -> float:
     elif rows.family == "poisson" and rows.dispersion:
         losses = compute_half_deviances(rows.y, np.minimum(scores[:, 0], LARGEST_LOG_RATE), rows.dispersion)
     elif rows.family == "poisson":
-        log_rates = np.minimum(scores[:, 0], LARGEST_LOG_RATE)  # in both terms, or an absurd rate would have no loss
+        log_rates = np.minimum(
+            scores[:, 0], LARGEST_LOG_RATE
+        )  # The cap is in both terms, or a huge rate would have no loss.
         losses = np.exp(log_rates) - rows.y * log_rates
     else:
         losses = (scores[:, 0] - rows.y) ** 2 / 2
@@ -64,13 +67,13 @@ def expand(rows: Observations, model: Vec, deviation_covariance: Mat | None = No
     """Return the second-order expansion of the loss at ``model`` (d,).
 
     Laplace's approximation of the marginal likelihood has a log-determinant that depends on the mode. Given the
-    conditional covariance (d, d) of the task's deviation, the slope of that term is added. Without it, a fit to these
-    expansions would be penalised quasi-likelihood, which is biased towards zero.
+    conditional covariance (d, d) of the task's deviation, the gradient of that term is added. Without it, a fit to
+    these expansions would be penalised quasi-likelihood, which is biased towards zero.
     """
     x = rows.x
     if rows.family == "gaussian":
-        weighted = x.T * rows.weights
-        return Quadratic(weighted @ x, weighted @ rows.y)
+        weighted_x = x.T * rows.weights
+        return Quadratic(weighted_x @ x, weighted_x @ rows.y)
     slopes, curvatures, skews = differentiate(rows, _compute_scores(rows, model))
     if deviation_covariance is not None and skews is not None:
         score_variances = np.vecdot(x @ deviation_covariance, x)
@@ -80,13 +83,16 @@ def expand(rows: Observations, model: Vec, deviation_covariance: Mat | None = No
     return add_rows(rows, curvatures, np.vecdot(curvatures, scores[:, None, :]) - slopes)
 
 
-def add_rows(rows: Observations, curvatures: Block, linear: Mat) -> Quadratic:
-    """Return the sum of a quadratic in each row's scores, with ``curvatures`` (m, c, c) and ``linear`` (m, c)."""
+def add_rows(rows: Observations, curvatures: Block, linear_terms: Mat) -> Quadratic:
+    """Return the quadratic in the model that is the weighted sum of one quadratic in each row's scores.
+
+    These quadratics have the ``curvatures`` (m, c, c) and the ``linear_terms`` (m, c).
+    """
     x = rows.x
-    weighted = x.T * rows.weights
+    weighted_x = x.T * rows.weights
     products = curvatures[:, :, None, :] * x[:, None, :, None]
-    curvature = (weighted @ products.reshape(len(x), -1)).reshape(x.shape[1] * linear.shape[1], -1)
-    return Quadratic(curvature, (weighted @ linear).ravel())
+    curvature = (weighted_x @ products.reshape(len(x), -1)).reshape(x.shape[1] * linear_terms.shape[1], -1)
+    return Quadratic(curvature, (weighted_x @ linear_terms).ravel())
 
 
 def _compute_scores(rows: Observations, model: Vec) -> Mat:
@@ -103,10 +109,10 @@ def differentiate(rows: Observations, scores: Mat) -> tuple[Mat, Block, Vec | No
         contrasts = class_contrasts(scores.shape[1] + 1)
         logits = scores @ contrasts.T
         probabilities = np.exp(logits - np.logaddexp.reduce(logits, axis=1, keepdims=True))
-        expected = probabilities @ contrasts
+        expected_contrasts = probabilities @ contrasts
         second_moments = (contrasts.T * probabilities[:, None, :]) @ contrasts
-        covariances = second_moments - expected[:, :, None] * expected[:, None, :]
-        return expected - contrasts[rows.y.astype(np.int64)], covariances, None
+        covariances = second_moments - expected_contrasts[:, :, None] * expected_contrasts[:, None, :]
+        return expected_contrasts - contrasts[rows.y.astype(np.int64)], covariances, None
     if rows.family == "bernoulli":
         means = np.exp(-np.logaddexp(0.0, -scores[:, 0]))
         variances = means * (1 - means)

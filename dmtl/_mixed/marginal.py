@@ -4,8 +4,8 @@ With pseudo-rows R and z, a noise s^2 and a covariance S between tasks, z ~ N(R 
 inverse Cholesky factor of that covariance, the rows of all tasks are one ordinary regression.
 
 The rows of all tasks are padded to one length. Where that is large, each task is a batch of its own without its
-padding, and scipy's triangular routines serve it. They have threads of their own, which would compete with numpy's if
-the two took turns for each task. So a loop over tasks uses only one of the libraries.
+padding, and is handled by scipy's triangular routines. These have threads of their own, which would compete with
+numpy's if the two took turns for each task. So a loop over tasks uses only one of the libraries.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ __all__ = [
 ]
 
 LARGE = 48
-"""Rows from which on a call for each task, without its padding, beats one call for all."""
+"""From this many pseudo-rows on, one call for each task, without its padding, is faster than one call for all."""
 MANY_TASKS = 100
-"""Tasks from which on a loop over the rows of all beats a general inversion."""
+"""From this many tasks on, forward substitution for all tasks at once is faster than a general inversion."""
 
 Batch = tuple[slice, slice]
 """An index of some tasks, and of those of their rows that are not all padding."""
@@ -60,13 +60,16 @@ class Mean(NamedTuple):
     covariance: Mat
     """(d, d)"""
     residuals: Mat
-    """(n, r) of the whitened rows."""
+    """(n, r) The residuals of the whitened rows."""
     scores: Mat
-    """(n, d) Each task's pull: the gradient of its marginal log-likelihood."""
+    """(n, d) The gradient of each task's marginal log-likelihood."""
 
 
 def list_batches(ranks: NDArray[np.int64], length: int) -> list[Batch]:
-    """Return the batches of tasks that have ``ranks`` (n,) rows, padded to this ``length``: one, or one for each."""
+    """Return one batch of all tasks if their padded ``length`` is small, or else one batch for each task.
+
+    ``ranks`` (n,) is the number of pseudo-rows of each task without its padding.
+    """
     if length < LARGE:
         return [(slice(None), slice(None))]
     return [(slice(task, task + 1), slice(rank)) for task, rank in enumerate(ranks.tolist())]
@@ -85,8 +88,8 @@ def whiten_in_batches(tasks: Tasks, noises: Vec, compute_covariances: Callable[[
         return _whiten_each(tasks, noises, covariances)
     factors = np.linalg.cholesky(_add_noise(covariances[0], noises))
     if len(factors) >= MANY_TASKS:
-        solved = _substitute_forwards(factors, np.concatenate((tasks.x, tasks.y[:, :, None]), axis=2))
-        return Whitened(np.ascontiguousarray(solved[:, :, :-1]), solved[:, :, -1].copy())
+        solutions = _substitute_forwards(factors, np.concatenate((tasks.x, tasks.y[:, :, None]), axis=2))
+        return Whitened(np.ascontiguousarray(solutions[:, :, :-1]), solutions[:, :, -1].copy())
     inverses = np.linalg.inv(factors)
     return Whitened(inverses @ tasks.x, np.vecdot(inverses, tasks.y[:, None, :]))
 
@@ -131,21 +134,21 @@ def compute_hat_blocks(x: Block, covariance: Mat, batches: list[Batch]) -> list[
 
 def _complete_triangle(triangle: Mat) -> Mat:
     """Return the symmetric matrix that has this ``triangle``, whose other half is zero."""
-    symmetric = np.add(triangle.T, triangle, order="C")
-    np.fill_diagonal(symmetric, np.diagonal(triangle))
-    return symmetric
+    matrix = np.add(triangle.T, triangle, order="C")
+    np.fill_diagonal(matrix, np.diagonal(triangle))
+    return matrix
 
 
 def decompose(ranks: NDArray[np.int64], length: int, compute_matrices: Callable[[Batch], Block]) -> tuple[Mat, Block]:
-    """Return the eigenvalues (n, r) and eigenvectors (n, r, r) of a symmetric matrix of the rows of each task.
+    """Return the eigenvalues (n, r) and eigenvectors (n, r, r) of the symmetric matrices of ``compute_matrices``.
 
-    They are in no order. Those of the padding may be zeros.
+    The eigenvalues are not sorted. Values and vectors that belong to the padding may be zeros.
     """
-    values = np.zeros((len(ranks), length))
-    vectors = np.zeros((len(ranks), length, length))
+    eigenvalues = np.zeros((len(ranks), length))
+    eigenvectors = np.zeros((len(ranks), length, length))
     for tasks, rows in list_batches(ranks, length):
-        values[tasks, rows], vectors[tasks, rows, rows] = np.linalg.eigh(compute_matrices((tasks, rows)))
-    return values, vectors
+        eigenvalues[tasks, rows], eigenvectors[tasks, rows, rows] = np.linalg.eigh(compute_matrices((tasks, rows)))
+    return eigenvalues, eigenvectors
 
 
 def _substitute_forwards(factors: Block, right_sides: Block) -> Block:
@@ -168,24 +171,24 @@ def estimate_mean(rows: Whitened, weights: Vec, prior_variances: Vec, ranks: NDA
     x *= roots[is_row][:, None]
     y = (rows.y * roots)[is_row]
     covariance = invert(x.T @ x + np.diag(1 / prior_variances))
-    value = covariance @ (y @ x)
+    mean = covariance @ (y @ x)
     # One step of iterative refinement: with collinear columns, the product above loses about ten digits.
-    misfit = y - x @ value
-    value += covariance @ (misfit @ x - value / prior_variances)
-    residuals = rows.y - rows.x @ value
-    return Mean(value, covariance, residuals, (residuals[:, None, :] @ rows.x)[:, 0])
+    misfit = y - x @ mean
+    mean += covariance @ (misfit @ x - mean / prior_variances)
+    residuals = rows.y - rows.x @ mean
+    return Mean(mean, covariance, residuals, (residuals[:, None, :] @ rows.x)[:, 0])
 
 
 def find_determined(x: Block) -> tuple[Mat, Mat]:
-    """Return orthonormal bases (d, p) and (d, d - p) of what the rows (n, r, d) do and do not determine.
+    """Return orthonormal bases (d, p) and (d, d - p) of the directions that rows (n, r, d) do and do not determine.
 
     Columns may add up to the constant, as the levels of a category do. Tasks of all sizes count equally.
     """
     sizes = np.sqrt(np.einsum("nrd,nrd->n", x, x))
-    stacked = (x / np.where(sizes > 0, sizes, 1.0)[:, None, None]).reshape(-1, x.shape[2])
-    values, vectors = np.linalg.eigh(stacked.T @ stacked)
-    is_determined = values > ROUNDING * values[-1]
-    return vectors[:, is_determined], vectors[:, ~is_determined]
+    all_rows = (x / np.where(sizes > 0, sizes, 1.0)[:, None, None]).reshape(-1, x.shape[2])
+    eigenvalues, eigenvectors = np.linalg.eigh(all_rows.T @ all_rows)
+    is_determined = eigenvalues > ROUNDING * eigenvalues[-1]
+    return eigenvectors[:, is_determined], eigenvectors[:, ~is_determined]
 
 
 def invert(precision: Mat) -> Mat:
@@ -193,5 +196,5 @@ def invert(precision: Mat) -> Mat:
     scales = np.sqrt(np.diagonal(precision))
     products = np.outer(scales, scales)
     inverse = np.linalg.inv(precision / products + 1e-13 * np.eye(len(scales))) / products
-    symmetric: Mat = (inverse + inverse.T) / 2
-    return symmetric
+    symmetric_inverse: Mat = (inverse + inverse.T) / 2
+    return symmetric_inverse

@@ -1,4 +1,4 @@
-"""The candidates for classes and counts, by Laplace's approximation; ``own_least_squares`` has those for numbers."""
+"""The candidate models for classes and counts, by Laplace's approximation. For regression see ``own_least_squares``."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ from dmtl.core.arrays import Block, Mat, Vec
 __all__ = ["Candidate", "OwnModel", "cooperate_by_laplace", "learn_alone_by_laplace", "moderate"]
 
 SAME_WIDTH = 0.3
-"""The logarithm of a factor of the prior's covariance that is too near to 1 to be worth a second search."""
+"""The mode is not searched again if the logarithm of the factor of the prior's covariance is nearer to 0 than this."""
 LEAST_GAIN = 1e-4
-"""Of the log-posterior. A step that gains less is the last, since it moves by a hundredth of a standard error."""
+"""A step that gains less log-posterior than this is the last, since it moves by a hundredth of a standard error."""
 MOST_STEPS = 60
-"""Of Newton's method, and of the halvings of one step, which is then below the rounding of the model."""
+"""The most Newton steps, and the most halvings of one step, which is then below the rounding error of the model."""
 NOISY_FACTOR = 4.0
 NOISY_DISPERSION = 0.5
-"""A noisy task's dispersion is at least the first times the common one, and at least the second."""
+"""A noisy task's dispersion is at least this value, and at least ``NOISY_FACTOR`` times the common one."""
 
 
 class Candidate(NamedTuple):
-    """One explanation of the rows of each of n tasks."""
+    """One candidate model for each of n tasks, with its evidence, its prior covariance and its noise variance."""
 
     log_evidence: Vec
     models: Mat
@@ -55,6 +55,8 @@ class OwnModel(NamedTuple):
 
 
 class _Mode(NamedTuple):
+    """A posterior mode, with Laplace's approximation of its log evidence."""
+
     log_evidence: float
     model: Vec
     prior_covariance: Mat
@@ -62,7 +64,7 @@ class _Mode(NamedTuple):
     """The model is the prior's mean plus its covariance times this vector."""
 
     def embed(self, span: RowSpan, mean: Vec, covariance: Mat) -> _Mode:
-        """Return the mode under a prior of all parameters, whose projection on a ``span`` has this mode."""
+        """Return this mode of a ``span`` in all d parameters, whose prior has the ``mean`` and the ``covariance``."""
         dual = span.embed(self.dual)
         return _Mode(self.log_evidence, mean + covariance @ dual, covariance, dual)
 
@@ -75,40 +77,47 @@ def learn_alone_by_laplace(rows: Observations, alone: Alone, design: Design) -> 
     mean, root = alone.describe_prior(design)
     covariance = root @ root.T
 
-    def find(own: Observations) -> _Mode:
-        span = RowSpan(own, len(mean))
+    def find_mode(task_rows: Observations) -> _Mode:
+        span = RowSpan(task_rows, len(mean))
         mode = _find_mode(span.rows, span.project(mean), span.project_covariance(covariance), span.project(alone.model))
         return mode.embed(span, mean, covariance)
 
-    mode = _allow_for_noise(find, rows, design)
+    mode = _allow_for_noise(find_mode, rows, design)
     return mode._replace(log_evidence=mode.log_evidence + float(alone.log_gain)).as_candidate()
 
 
 def cooperate_by_laplace(rows: Observations, prior: Prior, design: Design) -> Candidate:
-    """Return the posterior mode at the width of the prior that the rows suggest."""
-    return _allow_for_noise(lambda own: _choose_width(own, prior, design), rows, design).as_candidate()
+    """Return the candidate that combines the rows with the ``prior``, at the width that the rows suggest."""
+    return _allow_for_noise(lambda task_rows: _choose_width(task_rows, prior, design), rows, design).as_candidate()
 
 
-def _allow_for_noise(find: Callable[[Observations], _Mode], rows: Observations, design: Design) -> _Mode:
-    """Average the mode that ``find`` returns over the common dispersion of counts and a larger one of the task's own.
+def _allow_for_noise(find_mode: Callable[[Observations], _Mode], rows: Observations, design: Design) -> _Mode:
+    """Return the mode from ``find_mode``, for counts averaged over the common dispersion and a larger one.
 
-    Without that, only steep slopes could explain a burst of counts, and they run away beyond the rows. It is also the
-    defence against a majority that denies the dispersion.
+    Without the larger dispersion, only steep slopes could explain a burst of counts, and they extrapolate badly. The
+    average is also the defence against a majority that denies the dispersion.
     """
-    usual = find(rows)
+    usual_mode = find_mode(rows)
     if rows.family != "poisson" or rows.is_dispersion_given or design.is_classical or design.dispersion == "none":
-        return usual
-    means = np.exp(np.minimum(rows.x @ usual.model + rows.offsets, LARGEST_LOG_RATE))
+        return usual_mode
+    means = np.exp(np.minimum(rows.x @ usual_mode.model + rows.offsets, LARGEST_LOG_RATE))
     excess = float(rows.weights @ ((rows.y - means) ** 2 - rows.y) / (rows.weights @ means**2 + 1))
     noisy_rows = rows._replace(dispersion=max(NOISY_FACTOR * rows.dispersion, NOISY_DISPERSION, excess))
-    noisy = find(noisy_rows)
+    noisy_mode = find_mode(noisy_rows)
     log_evidence = np.log([0.5, 0.5])
-    for index, (mode, own) in enumerate(((usual, rows), (noisy, noisy_rows))):
-        log_evidence[index] += mode.log_evidence - own.weights @ compute_loss_offsets(own.y, own.dispersion)
-    total = float(np.logaddexp(*log_evidence))
-    share = np.exp(log_evidence[1] - total)
-    likelier = noisy if share > 0.5 else usual
-    return _Mode(total, (1 - share) * usual.model + share * noisy.model, likelier.prior_covariance, likelier.dual)
+    for index, (mode, task_rows) in enumerate(((usual_mode, rows), (noisy_mode, noisy_rows))):
+        log_evidence[index] += mode.log_evidence - task_rows.weights @ compute_loss_offsets(
+            task_rows.y, task_rows.dispersion
+        )
+    total_evidence = float(np.logaddexp(*log_evidence))
+    noisy_share = np.exp(log_evidence[1] - total_evidence)
+    likelier_mode = noisy_mode if noisy_share > 0.5 else usual_mode
+    return _Mode(
+        total_evidence,
+        (1 - noisy_share) * usual_mode.model + noisy_share * noisy_mode.model,
+        likelier_mode.prior_covariance,
+        likelier_mode.dual,
+    )
 
 
 def moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
@@ -122,52 +131,54 @@ def moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
     scores = np.abs(rows.x @ mode)
     curvatures = np.exp(scores.min() - scores) / (1 + np.exp(-scores)) ** 2
     score_variance = float(np.average(np.vecdot(rows.x @ covariance, rows.x), weights=curvatures))
-    moderated: Vec = (mode + covariance @ skew) / np.sqrt(1 + np.pi / 8 * score_variance)
-    return moderated
+    moderated_model: Vec = (mode + covariance @ skew) / np.sqrt(1 + np.pi / 8 * score_variance)
+    return moderated_model
 
 
 def _choose_width(rows: Observations, prior: Prior, design: Design) -> _Mode:
     """Return the mode under the prior whose covariance is widened as the rows suggest.
 
-    The level of counts has a width of its own, since they often differ in that alone.
+    The intercept (level) of counts has a width of its own, since tasks often differ in that alone.
     """
     span = RowSpan(rows, len(prior.mean))
     mean = span.project(prior.mean)
-    whole_covariance = prior.between + prior.uncertainty
-    covariance = span.project_covariance(whole_covariance)
+    full_covariance = prior.between + prior.uncertainty
+    covariance = span.project_covariance(full_covariance)
     mode = _find_mode(span.rows, mean, covariance)
     if design.is_classical:
-        return mode.embed(span, prior.mean, whole_covariance)
+        return mode.embed(span, prior.mean, full_covariance)
     quadratic = expand(span.rows, mode.model)
-    of_level = np.zeros_like(covariance)
+    level_covariance = np.zeros_like(covariance)
     if rows.family == "poisson" and design.has_intercept:
-        of_level[-1, -1] = 1 / invert(covariance)[-1, -1]
-    spectrum, basis = np.linalg.eigh(covariance - of_level)
+        level_covariance[-1, -1] = 1 / invert(covariance)[-1, -1]
+    spectrum, basis = np.linalg.eigh(covariance - level_covariance)
     root = basis * np.sqrt(np.maximum(spectrum, 0.0))
-    values, vectors = np.linalg.eigh(root.T @ quadratic.curvature @ root)
+    eigenvalues, eigenvectors = np.linalg.eigh(root.T @ quadratic.curvature @ root)
     gradient = quadratic.linear - quadratic.curvature @ mean
-    gradients, couplings = np.array([gradient, quadratic.curvature[-1]]) @ root @ vectors
-    stretches = 1 + WIDTHS[:, None] * np.maximum(values, 0.0)
+    gradients, couplings = np.array([gradient, quadratic.curvature[-1]]) @ root @ eigenvectors
+    stretches = 1 + WIDTHS[:, None] * np.maximum(eigenvalues, 0.0)
     gains = WIDTHS[:, None] / stretches
-    # The rows of the grid are the widths of the level, which sees what the rest of the model leaves unexplained.
-    level_variances = WIDTHS[:, None] * of_level[-1, -1]
+    # The rows of the grid are the widths of the intercept, which fits the residual of the rest of the model.
+    level_variances = WIDTHS[:, None] * level_covariance[-1, -1]
     level_stretches = 1 + level_variances * np.maximum(quadratic.curvature[-1, -1] - gains @ couplings**2, 0.0)
     log_evidence = level_variances * (gradient[-1] - gains @ (couplings * gradients)) ** 2 / level_stretches
     log_evidence = (log_evidence - np.log(level_stretches) + gains @ gradients**2 - np.log(stretches).sum(axis=1)) / 2
     log_shares = np.log(prior.width_shares)
     log_evidence += mode.log_evidence - log_evidence[WIDTHS == 1, WIDTHS == 1] + log_shares + log_shares[:, None]
-    total = float(np.logaddexp.reduce(log_evidence.ravel()))
-    posterior = np.exp(log_evidence - total)
+    total_evidence = float(np.logaddexp.reduce(log_evidence.ravel()))
+    posterior = np.exp(log_evidence - total_evidence)
     log_width = float(posterior.sum(axis=0) @ np.log(WIDTHS))
-    log_level_width = float(posterior.sum(axis=1) @ np.log(WIDTHS)) * of_level.any()
+    log_level_width = float(posterior.sum(axis=1) @ np.log(WIDTHS)) * level_covariance.any()
     if max(abs(log_width), abs(log_level_width)) < SAME_WIDTH:
-        return mode._replace(log_evidence=total).embed(span, prior.mean, whole_covariance)
+        return mode._replace(log_evidence=total_evidence).embed(span, prior.mean, full_covariance)
     # The expansion does not hold far from the mode, so the evidence is that of the new one.
-    covariance = np.exp(log_width) * (covariance - of_level) + np.exp(log_level_width) * of_level
-    whole_covariance = covariance if span.rows is rows else np.exp(log_width) * whole_covariance
-    widened = _find_mode(span.rows, mean, covariance).embed(span, prior.mean, whole_covariance)
+    covariance = np.exp(log_width) * (covariance - level_covariance) + np.exp(log_level_width) * level_covariance
+    full_covariance = covariance if span.rows is rows else np.exp(log_width) * full_covariance
+    widened_mode = _find_mode(span.rows, mean, covariance).embed(span, prior.mean, full_covariance)
     share = np.interp([log_width, log_level_width], np.log(WIDTHS), prior.width_shares).min()
-    return widened._replace(log_evidence=max(min(total, widened.log_evidence), widened.log_evidence + np.log(share)))
+    return widened_mode._replace(
+        log_evidence=max(min(total_evidence, widened_mode.log_evidence), widened_mode.log_evidence + np.log(share))
+    )
 
 
 def _find_mode(rows: Observations, mean: Vec, covariance: Mat, start: Vec | None = None) -> _Mode:
@@ -178,24 +189,24 @@ def _find_mode(rows: Observations, mean: Vec, covariance: Mat, start: Vec | None
     """
     dual = np.zeros(len(mean))
 
-    def objective(dual: Vec) -> float:
+    def compute_objective(dual: Vec) -> float:
         deviation = covariance @ dual
         return negative_log_likelihood(rows, mean + deviation) + float(dual @ deviation) / 2
 
-    value = objective(dual)
+    objective_value = compute_objective(dual)
     for _ in range(MOST_STEPS):
         quadratic = expand(rows, mean + covariance @ dual if start is None else start)
         system = np.eye(len(mean)) + quadratic.curvature @ covariance
         step = np.linalg.solve(system, quadratic.linear - quadratic.curvature @ mean) - dual
         gain = 0.0
         for _ in range(MOST_STEPS):
-            gain = value - objective(dual + step)
+            gain = objective_value - compute_objective(dual + step)
             if gain >= 0:
                 dual = dual + step
-                value -= gain
+                objective_value -= gain
                 break
             step /= 2
         if gain < LEAST_GAIN and start is None:
             break
         start = None
-    return _Mode(-value - float(np.linalg.slogdet(system)[1]) / 2, mean + covariance @ dual, covariance, dual)
+    return _Mode(-objective_value - float(np.linalg.slogdet(system)[1]) / 2, mean + covariance @ dual, covariance, dual)

@@ -1,4 +1,4 @@
-"""A rank's own rows: their summaries, and their model."""
+"""A rank's own task: the summaries of its rows, and its posterior model."""
 
 from __future__ import annotations
 
@@ -29,21 +29,21 @@ from dmtl.core.solved import Solved
 __all__ = ["OwnTask", "fit_own_tasks", "make_own_tasks", "make_tasks_from_sums", "to_classes"]
 
 ENOUGH_ARRIVED = 0.8
-"""Below this share, a fifth of all tasks is over a quarter of those that have arrived, which the screen cannot bear."""
+"""If a smaller share of the summaries arrives, a fifth of all tasks exceeds the quarter that the screen tolerates."""
 
 
 @dataclass(eq=False)
 class OwnTask:
-    """What a rank computes from its own rows. Models are in the coordinates of ``likelihoods``."""
+    """A rank's own rows and the quantities computed from them. Models are in the coordinates of ``likelihoods``."""
 
     design: Design
     rows: Observations | Summary
-    """Least squares needs only the summary of its rows."""
+    """The task's rows, or for least squares only their summary."""
     ridge: Alone
     pseudo_rows: PseudoRows | None = None
-    """Those of the summary, for least squares."""
+    """The pseudo-rows of the summary, for least squares."""
     grouped_rows: GroupedRows | None = None
-    """What the summary is made of, if it depends on the variance of groups of rows."""
+    """The sums from which the summary is made, if it depends on the variance of groups of rows."""
 
     @cached_property
     def alone(self) -> Vec:
@@ -70,36 +70,42 @@ class OwnTask:
         return task._summarise(model, prior.mean, prior.between + prior.uncertainty, prior)
 
     def with_dispersion(self, dispersion: float) -> OwnTask:
-        """Return the task whose counts have the common dispersion, unless the design keeps them as they are."""
+        """Return the task with the common ``dispersion`` of counts, or unchanged if its dispersion is fixed."""
         design = self.design
-        is_kept = design.dispersion == "none" or (design.dispersion == "tested" and design.is_classical)
-        if is_kept or isinstance(self.rows, Summary) or self.rows.is_dispersion_given:
+        is_fixed = design.dispersion == "none" or (design.dispersion == "tested" and design.is_classical)
+        if is_fixed or isinstance(self.rows, Summary) or self.rows.is_dispersion_given:
             return self
         return replace(self, rows=self.rows._replace(dispersion=dispersion))
 
     def _summarise(self, model: Vec, mean: Vec, covariance: Mat, prior: Prior | None) -> Summary:
+        """Return the summary of classes or counts near ``model``, under the prior N(``mean``, ``covariance``).
+
+        ``prior`` is None in the first pass.
+        """
         rows = self.rows
         assert isinstance(rows, Observations), "least squares has a single pass"
         if rows.family in ("bernoulli", "categorical") and not self.design.is_classical:
             return Summary(*propagate(rows, mean, covariance, model), 0.0, len(rows.y))
         quadratic = expand(rows, model)
-        between = prior.between if prior else covariance
-        conditional = np.linalg.solve(np.eye(len(model)) + between @ quadratic.curvature, between)
-        summary = Summary(*(expand(rows, model, conditional) if prior else quadratic), 0.0, len(rows.y))
+        between_covariance = prior.between if prior else covariance
+        conditional_covariance = np.linalg.solve(
+            np.eye(len(model)) + between_covariance @ quadratic.curvature, between_covariance
+        )
+        summary = Summary(*(expand(rows, model, conditional_covariance) if prior else quadratic), 0.0, len(rows.y))
         if self.design.dispersion == "none":
             return summary
         if prior:  # The rank's own model may have had a wider prior than that of the population.
-            conditional = np.linalg.solve(np.eye(len(model)) + covariance @ quadratic.curvature, covariance)
-            model = mean + conditional @ (quadratic.linear - quadratic.curvature @ mean)
-        sums = report_counts(rows, model, conditional, prior.dispersion if prior else 0.0)
+            conditional_covariance = np.linalg.solve(np.eye(len(model)) + covariance @ quadratic.curvature, covariance)
+            model = mean + conditional_covariance @ (quadratic.linear - quadratic.curvature @ mean)
+        sums = report_counts(rows, model, conditional_covariance, prior.dispersion if prior else 0.0)
         return summary._replace(dispersion_sums=sums)
 
 
 def make_own_tasks(tasks: Sequence[Likelihood], design: Design, compares_alone: bool = True) -> list[OwnTask]:
-    """Return what the ranks with these tasks compute from their rows.
+    """Return an ``OwnTask`` for each of the ``tasks``, with the model that it learns alone.
 
-    Unless the caller ``compares_alone``, the classical model of counts only starts at the model of learning alone. The
-    minimiser of the loss serves as well then, and saves most of the time.
+    Without ``compares_alone``, the classical model of counts uses the model of learning alone only as a starting point.
+    The minimiser of the loss serves as well then, and saves most of the time.
     """
     observations = (cast(Observations, task._observations()) for task in tasks)
     if design.is_exact:
@@ -108,13 +114,13 @@ def make_own_tasks(tasks: Sequence[Likelihood], design: Design, compares_alone: 
         return _make_grouped_tasks([*map(GroupedRows.of, observations)], None, design)
     own_tasks = []
     for task, rows in zip(tasks, observations, strict=True):
-        is_start = design.is_classical and design.dispersion != "none" and not compares_alone
-        solution = task.solution if is_start and isinstance(task, Solved) else None
+        is_only_start = design.is_classical and design.dispersion != "none" and not compares_alone
+        solution = task.solution if is_only_start and isinstance(task, Solved) else None
         model, variance = task.alone() if solution is None else (solution.astype(np.float64), FREE_LEVEL)
         x = rows.x[:, : design.features - design.has_intercept]
         centre = np.average(x, axis=0, weights=rows.weights) * design.has_intercept
-        varies = (x != x[0] * design.has_intercept).any(axis=0)
-        alone = Alone(model @ to_classes(design), np.full(design.parameters, variance), centre, varies)
+        is_varying = (x != x[0] * design.has_intercept).any(axis=0)
+        alone = Alone(model @ to_classes(design), np.full(design.parameters, variance), centre, is_varying)
         own_tasks.append(
             OwnTask(design, rows, alone if design.is_classical else average_own_models(rows, alone, design))
         )
@@ -122,7 +128,7 @@ def make_own_tasks(tasks: Sequence[Likelihood], design: Design, compares_alone: 
 
 
 def make_tasks_from_sums(summaries: Sequence[Summary], design: Design) -> list[OwnTask]:
-    """Return the tasks of least squares with these summaries."""
+    """Return an ``OwnTask`` of least squares for each of the ``summaries``."""
     ridges = fit_ridges(summaries, design.has_intercept, averages=True)
     own_tasks = []
     for summary, ridge, rows in zip(summaries, ridges, factorise_all(summaries, design), strict=True):
@@ -132,9 +138,9 @@ def make_tasks_from_sums(summaries: Sequence[Summary], design: Design) -> list[O
     return own_tasks
 
 
-def _make_grouped_tasks(grouped: Sequence[GroupedRows], ratio: float | None, design: Design) -> list[OwnTask]:
-    tasks = make_tasks_from_sums([rows.summarise(ratio) for rows in grouped], design)
-    return [replace(task, grouped_rows=rows) for task, rows in zip(tasks, grouped, strict=True)]
+def _make_grouped_tasks(grouped_rows: Sequence[GroupedRows], ratio: float | None, design: Design) -> list[OwnTask]:
+    tasks = make_tasks_from_sums([rows.summarise(ratio) for rows in grouped_rows], design)
+    return [replace(task, grouped_rows=rows) for task, rows in zip(tasks, grouped_rows, strict=True)]
 
 
 def fit_own_tasks(
@@ -142,18 +148,21 @@ def fit_own_tasks(
 ) -> list[OwnModel]:
     """Return the posterior of each task, under priors of one fit that has the ``arrived_share`` of the summaries.
 
-    Before the last pass counts keep the common dispersion, since the next summaries must measure it near their models.
+    Before the last pass, counts keep the common dispersion, since the next summaries must measure it near their models.
     For the same reason no slope is flattened yet.
     """
     dispersion = priors[0].dispersion
-    if grouped := [task.grouped_rows for task in tasks if task.grouped_rows]:
-        tasks = _make_grouped_tasks(grouped, dispersion, tasks[0].design)
+    if grouped_rows := [task.grouped_rows for task in tasks if task.grouped_rows]:
+        tasks = _make_grouped_tasks(grouped_rows, dispersion, tasks[0].design)
     tasks = [task.with_dispersion(dispersion) for task in tasks]
     rows = [task.pseudo_rows or cast(Observations, task.rows) for task in tasks]
     if not is_last:
         priors = [prior._replace(common_slopes=NO_COMMON_SLOPES) for prior in priors]
-        rows = [own._replace(is_dispersion_given=True) if isinstance(own, Observations) else own for own in rows]
-    # Where few summaries have arrived, those who dropped the others may be too many of them.
+        rows = [
+            task_rows._replace(is_dispersion_given=True) if isinstance(task_rows, Observations) else task_rows
+            for task_rows in rows
+        ]
+    # Where few summaries have arrived, the Byzantine ranks that dropped the others may have sent too many of them.
     is_cut_off = arrived_share < ENOUGH_ARRIVED
     return find_posteriors(rows, [task.ridge for task in tasks], priors, tasks[0].design, is_cut_off)
 

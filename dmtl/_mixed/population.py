@@ -5,7 +5,7 @@ Theory of operation
 The model of task k is mean + b_k, with b_k ~ N(0, D + U A U'). The first stage learns the diagonal D by restricted
 maximum likelihood, and with it the weights of the screen. The second adds axes U: the principal directions of the
 tasks' deviations, and the direction of the mean itself. A task is always judged by axes that were found without it, so
-an axis that is mere noise gets no variance. Forged deviations can add an axis, but cannot take one away.
+an axis that is mere noise gets no variance. Forged deviations can add an axis, but cannot remove one.
 
 The mean has a prior too, whose variances are learnt in the same way. With many features that is a ridge.
 """
@@ -38,15 +38,17 @@ WIDTHS = np.array([0.4, 1.0, 3.0, 10.0, 40.0, 200.0, 2000.0])
 MOST_ITERATIONS = 20
 MANY_PARAMETERS = 100
 FEW_ITERATIONS = 8
-"""With many parameters an iteration is dear, and the later ones only refine variances that hardly matter."""
+"""The most iterations with many parameters, where an iteration is expensive and the later ones only refine variances
+that hardly matter.
+"""
 CONVERGED = 0.1
 """The largest change of a weight, or of a variance in its standard errors, with which the iteration ends."""
 FOLDS = 20
-"""Most groups of tasks that are each left out in turn when the axes are found."""
+"""The most folds of tasks, which are left out in turn when the axes are found."""
 TAILS = (0.25, 0.3)
-"""Of the prior of a variance; see ``Variances``. Both are small, so that a few tasks outweigh it."""
+"""The tail exponents of the prior of a variance; see ``Variances``. They are small, so that a few tasks outweigh it."""
 AXIS_TAILS = (0.1, 1.0)
-"""The prior of an axis's variance lets it vanish, and asks for evidence before it grows."""
+"""The tail exponents for the variance of an axis, which may vanish and needs evidence to grow."""
 LEAST_AXIS = 0.3
 """The least variance between tasks, over that of a task's own estimate, with which axes are sought. With no more rows
 than parameters the first stage can mistake all differences for noise, and axes of its scale would never grow. Classes
@@ -54,19 +56,19 @@ and counts have no noise to learn, so they need no such floor, and with it their
 MEAN_AXIS = 0.3
 """The scale of the axis along the mean: tasks differ in the strength of their common slopes by about this share."""
 FREE_AXES = 4
-"""Leading axes with a variance of their own; the others share one."""
+"""The number of leading axes with a variance of their own. The remaining axes share one."""
 MOST_NOISE_DOF = 200.0
-"""Residual variances are never taken to be more alike than within a tenth."""
+"""The most degrees of freedom of the noise prior: residual variances are assumed to differ by at least a tenth."""
 SLOPE_DEVIATION = 0.07
 """The share of the targets' variance that differences between slopes explain, before the data say otherwise."""
 COUPLING_PRIOR = 2.0
 """The precision of the normal prior that keeps the coupling near 0."""
 LEAST_SCALE = 0.1
-"""The least that the screen takes the variance of a standardised influence to be."""
+"""The screen's lower bound on the variance of a standardised influence."""
 POOLED_DOF = 5.0
-"""Further degrees of freedom of the typical noise in a task's own, so that quiet tasks do not decide the mean."""
+"""Extra degrees of freedom that shrink a task's noise to the typical one, so that low-noise tasks do not dominate."""
 FLAT = 1e3
-"""Prior variance of an intercept of all tasks, in variances of the targets. It keeps a class without rows finite."""
+"""The prior variance of the mean intercept, in variances of the targets. It keeps that of an empty class finite."""
 
 
 class Scales(NamedTuple):
@@ -84,22 +86,23 @@ class Estimate(NamedTuple):
 
     mean: Mean
     mean_variances: Vec
-    """(d,) The prior of the mean."""
+    """(d,) The prior variances of the mean."""
     rows: Whitened
     weights: Vec
-    """(n,)"""
+    """(n,) The weight that the screen gives to each task."""
     diagonal: Vec
-    """(d,) D."""
+    """(d,) The diagonal D of the covariance between tasks."""
     axes: Block
-    """(F + 1, d, m) U times the root of A, without each fold in turn, and last from all tasks."""
+    """(F + 1, d, m) U times the square root of A, found without each of F folds in turn, and last from all tasks."""
     noise: float
+    """The typical noise variance."""
     noise_dof: float
     noises: Vec
-    """(n,) Shrunk towards the typical one."""
+    """(n,) The noise variance of each task, shrunk towards the typical ``noise``."""
     residual_dof: Vec
     """(n,) The degrees of freedom of each task's own residuals."""
     collusion: Vec
-    """(n,) The part of the weights that is due to influence in a common direction."""
+    """(n,) The factor of each weight that penalises tasks whose influence points in a common direction."""
     coupling: float = 0.0
     """A task with r > 1 times the typical noise has r to this power times the covariance between tasks."""
     converged: bool = True
@@ -112,7 +115,7 @@ class Estimate(NamedTuple):
         return covariance
 
     def compute_loadings(self, batch: Batch) -> Block:
-        """Return a batch's whitened rows times a root (d, d + m) of the covariance that was found without each task."""
+        """Return a batch's whitened rows times a square root (d, d + m) of the covariance found without each task."""
         x = self.rows.x[batch]
         return np.concatenate((x * np.sqrt(self.diagonal), x @ self.get_axes(batch[0])), axis=2)
 
@@ -127,7 +130,7 @@ class Estimate(NamedTuple):
 
 
 class _Moments(NamedTuple):
-    """What an iteration needs of each task's whitened rows and of its block H of the mean's hat matrix.
+    """The statistics that an iteration needs of each task's whitened rows and its block H of the mean's hat matrix.
 
     The columns z are those of the d parameters, followed by those of the m axes; w is the task's weight.
     """
@@ -137,29 +140,29 @@ class _Moments(NamedTuple):
     dof: Mat
     """(n, d + m) The expectation of its square."""
     leverages: Vec
-    """(n,) tr(H)"""
+    """(n,) The leverage tr(H)."""
     squares: Mat
-    """(n, d + m) z'z"""
+    """(n, d + m) The squared length z'z of each column."""
     score_variances: Mat
-    """(n, d + m) z'(I - wH)z"""
+    """(n, d + m) The variance z'(I - wH)z of the score along each column."""
     influence_means: Vec = np.zeros(0)
-    """(n,) tr(A), for A = (I - wH)H."""
+    """(n,) The expectation tr(A) of the squared influence, for A = (I - wH)H."""
     influence_squares: Vec = np.zeros(0)
-    """(n,) tr(A^2)"""
+    """(n,) tr(A^2), which is half the variance of the squared influence."""
 
 
 def estimate_population(tasks: Tasks, design: Design, scales: Scales) -> tuple[Estimate, Estimate]:
-    """Return the estimates of both stages: without axes, and with them."""
+    """Return the estimates of the population from both stages: first without axes, and then with them."""
     fit = _Fit(tasks, design, scales)
-    independent = fit.iterate(screening=design.robust and len(tasks.x) >= screen.FEWEST_TASKS)
+    diagonal_estimate = fit.iterate(screening=design.robust and len(tasks.x) >= screen.FEWEST_TASKS)
     if len(tasks.x) < screen.FEWEST_TASKS or scales.varying.sum() < 2:
-        return independent, independent
-    fit.add_axes(independent)
-    return independent, fit.iterate(screening=False)
+        return diagonal_estimate, diagonal_estimate
+    fit.add_axes(diagonal_estimate)
+    return diagonal_estimate, fit.iterate(screening=False)
 
 
 class _Fit:
-    """The state of the iteration."""
+    """The state of the iteration that fits the population."""
 
     def __init__(self, tasks: Tasks, design: Design, scales: Scales) -> None:
         self.tasks = tasks
@@ -191,11 +194,11 @@ class _Fit:
             estimate = self._estimate()
             log_excess = self._log_noise_excess
             hat_blocks = compute_hat_blocks(estimate.rows.x, estimate.mean.covariance, batches)
-            of_batches = [
+            batch_moments = [
                 self._measure_moments(estimate, batch, blocks, log_excess, screening)
                 for batch, blocks in zip(batches, hat_blocks, strict=True)
             ]
-            moments = _Moments(*map(np.concatenate, zip(*of_batches, strict=True)))
+            moments = _Moments(*map(np.concatenate, zip(*batch_moments, strict=True)))
             change = self._update_variances(estimate, moments)
             if screening:
                 change = max(change, self._update_weights(estimate, moments))
@@ -205,30 +208,30 @@ class _Fit:
 
     def add_axes(self, estimate: Estimate) -> None:
         """Find the principal directions of the deviations, without each fold of tasks in turn."""
-        count = len(self.tasks.x)
-        folds = min(count, FOLDS)
-        kept = np.arange(count) % folds != np.arange(folds + 1)[:, None]
+        task_count = len(self.tasks.x)
+        fold_count = min(task_count, FOLDS)
+        is_training = np.arange(task_count) % fold_count != np.arange(fold_count + 1)[:, None]
         variances = estimate.diagonal
         if self.design.has_noise:
             information = np.median(np.einsum("nrd,nrd->nd", estimate.rows.x, estimate.rows.x), axis=0)
-            least = np.minimum(LEAST_AXIS / (information + screen.TINY), self.scales.slope_variance)
-            variances = np.maximum(variances, least * self.scales.varying)
+            min_variances = np.minimum(LEAST_AXIS / (information + screen.TINY), self.scales.slope_variance)
+            variances = np.maximum(variances, min_variances * self.scales.varying)
         roots = np.sqrt(variances)
         deviations = estimate.mean.scores * roots
-        shares = np.ones(count)
+        shares = np.ones(task_count)
         if self.design.robust:
             lengths = np.linalg.norm(deviations, axis=1)
-            longest = float(screen.upper_quartile(lengths)) + screen.TINY
-            shares = longest / np.maximum(lengths, longest) * np.sqrt(self.weights / self.collusion)
-        # Deviations add up to zero, so those of the others would give a task's own away unless they are centred anew.
-        centres = (kept * self.weights) @ deviations / (kept @ self.weights)[:, None]
-        deviations = (deviations - centres[:, None, :]) * (kept * shares)[:, :, None]
-        axis_count = min(FOLDS - 1, int(self.scales.varying.sum()), int(kept.sum(axis=1).min()) - 1)
-        principal = _find_principal_axes(deviations, axis_count) * roots[:, None] / np.sqrt(count)
-        means = estimate.mean.value - (~kept * self.weights) @ estimate.mean.scores @ estimate.mean.covariance
+            max_length = float(screen.upper_quartile(lengths)) + screen.TINY
+            shares = max_length / np.maximum(lengths, max_length) * np.sqrt(self.weights / self.collusion)
+        # Deviations add up to zero, so those of the others would reveal a task's own unless they are centred anew.
+        centres = (is_training * self.weights) @ deviations / (is_training @ self.weights)[:, None]
+        deviations = (deviations - centres[:, None, :]) * (is_training * shares)[:, :, None]
+        axis_count = min(FOLDS - 1, int(self.scales.varying.sum()), int(is_training.sum(axis=1).min()) - 1)
+        principal_axes = _find_principal_axes(deviations, axis_count) * roots[:, None] / np.sqrt(task_count)
+        means = estimate.mean.value - (~is_training * self.weights) @ estimate.mean.scores @ estimate.mean.covariance
         slopes = MEAN_AXIS * means * self.scales.varying * self.design.is_slope
-        self.directions = np.concatenate((slopes[:, :, None], principal), axis=2)
-        self.row_directions = self.tasks.x @ self.directions[np.arange(count) % folds]
+        self.directions = np.concatenate((slopes[:, :, None], principal_axes), axis=2)
+        self.row_directions = self.tasks.x @ self.directions[np.arange(task_count) % fold_count]
         kinds = np.minimum(np.arange(1 + axis_count), 1 + FREE_AXES)
         self.axis_variances = Variances(kinds, np.arange(kinds[-1] + 1), np.ones(kinds[-1] + 1), AXIS_TAILS)
 
@@ -238,6 +241,7 @@ class _Fit:
         return excess
 
     def _estimate(self) -> Estimate:
+        """Return the estimate of the population under the current variances and weights."""
         diagonal = self.deviations.values * self.scales.varying
         axis_roots = np.sqrt(self.axis_variances.values) if self.axis_variances else np.zeros(0)
         roots = np.sqrt(diagonal)
@@ -290,7 +294,7 @@ class _Fit:
         )
 
     def _update_variances(self, estimate: Estimate, moments: _Moments) -> float:
-        """Take a step on all variances.
+        """Update all variances by one step, and return the largest change in about its standard errors.
 
         With the whitened residuals e_k and a column z of the loadings, the deviation of task k along z is z'e_k, and
         its square has the expectation z'(I - w_k H_k) z. A variance is multiplied by the ratio of their weighted sums.
@@ -299,44 +303,50 @@ class _Fit:
         weights = self.weights
         deviations = moments.deviations
         dof = moments.dof
-        observed = weights @ deviations**2
-        expected = weights @ dof
-        parameters = self.design.parameters
-        information = weights @ dof[:, :parameters] ** 2 if self.design.robust else None
-        change = self.deviations.update(observed[:parameters], expected[:parameters], information)
+        observed_squares = weights @ deviations**2
+        expected_squares = weights @ dof
+        parameter_count = self.design.parameters
+        information = weights @ dof[:, :parameter_count] ** 2 if self.design.robust else None
+        change = self.deviations.update(
+            observed_squares[:parameter_count], expected_squares[:parameter_count], information
+        )
         if self.axis_variances:
-            change = max(change, self.axis_variances.update(observed[parameters:], expected[parameters:]))
-        else:  # the axes would explain the mean away
+            change = max(
+                change,
+                self.axis_variances.update(observed_squares[parameter_count:], expected_squares[parameter_count:]),
+            )
+        else:  # Later the axes would explain the mean away.
             # A slope m with the prior variance v has E[m^2 / v] = 1 - Var(m | data) / v.
-            determined = self.design.is_slope * (1 - np.diagonal(mean.covariance) / estimate.mean_variances)
+            determined_shares = self.design.is_slope * (1 - np.diagonal(mean.covariance) / estimate.mean_variances)
             sizes = self.design.is_slope * mean.value**2 / estimate.mean_variances
-            change = max(change, self.means.update(sizes, determined))
+            change = max(change, self.means.update(sizes, determined_shares))
         if not self.design.has_noise:
             return change
         squared_deviations = np.vecdot(deviations, deviations)
         self._update_coupling(squared_deviations, dof.sum(axis=1))
-        # What the whitened residuals have beyond the deviations is noise.
-        unexplained = np.maximum(np.vecdot(mean.residuals, mean.residuals) - squared_deviations, 0.0)
-        squares = self.noises * unexplained + self.tasks.residuals
+        # The part of the whitened residuals that the deviations do not explain is noise.
+        unexplained_squares = np.maximum(np.vecdot(mean.residuals, mean.residuals) - squared_deviations, 0.0)
+        squares = self.noises * unexplained_squares + self.tasks.residuals
         fitted_dof = dof.sum(axis=1) + weights * moments.leverages
         return max(change, self._update_noises(squares, self.tasks.rows - fitted_dof))
 
-    def _update_coupling(self, observed: Vec, expected: Vec) -> None:
+    def _update_coupling(self, observed_squares: Vec, expected_squares: Vec) -> None:
         """Take a step on the power c with which noisy tasks also deviate more, as they do with skewed targets.
 
-        The ``observed`` squared deviations are regressed on the logarithm x_k of the excess noise, by half a step of
+        The observed squared deviations are regressed on the logarithm x_k of the excess noise, by half a step of
         Newton's method: c += (sum w_k x_k (observed_k - expected_k) - p c) / (2 (sum w_k x_k^2 expected_k + p)).
         """
         excess = self._log_noise_excess
-        slope = (self.weights * excess) @ (observed - expected) - COUPLING_PRIOR * self.coupling
-        curvature = (self.weights * excess**2) @ expected + COUPLING_PRIOR
+        slope = (self.weights * excess) @ (observed_squares - expected_squares) - COUPLING_PRIOR * self.coupling
+        curvature = (self.weights * excess**2) @ expected_squares + COUPLING_PRIOR
         self.coupling = float(np.clip(self.coupling + 0.5 * slope / curvature, 0.0, 1.0))
 
     def _update_noises(self, squares: Vec, dof: Vec) -> float:
         """Shrink each task's residual variance towards the typical one, as far as they differ by chance alone.
 
         The typical variance s^2 is a weighted mean of squares_k / dof_k. The variances scatter around it as a scaled
-        inverse chi-squared law with v degrees of freedom, and task k gets (v s^2 + squares_k) / (v + dof_k).
+        inverse chi-squared distribution with v degrees of freedom, and task k gets (v s^2 + squares_k) / (v + dof_k).
+        The result is the change of s^2 in about its standard errors.
         """
         dof = np.maximum(dof, 1e-3)
         floor = 1e-12 * self.scales.target_variance
@@ -346,14 +356,16 @@ class _Fit:
         counts = np.minimum(counts, screen.upper_quartile(counts) + screen.TINY)
         ratios = own_noises / self.noise
         if self.design.robust:
-            chance = screen.chi_squared_quantile(1 / (1 / np.maximum(dof, 1.0) + 1 / self.noise_dof), screen.NO_TRUST)
-            ratios = np.minimum(ratios, chance * max(float(np.median(ratios)), 1.0))
+            chance_limits = screen.chi_squared_quantile(
+                1 / (1 / np.maximum(dof, 1.0) + 1 / self.noise_dof), screen.NO_TRUST
+            )
+            ratios = np.minimum(ratios, chance_limits * max(float(np.median(ratios)), 1.0))
         ratio = float(counts @ ratios / counts.sum())
         self.noise = max(self.noise * ratio, floor)
         # Cube roots of variances are nearly normal, with a variance of 2 / (9 dof) by chance, and 2 / (9 v) beyond it.
         roots = np.cbrt(ratios / ratio)
-        centred = roots - counts @ roots / counts.sum()
-        excesses = 9 / 2 * centred**2 - 1 / np.maximum(dof, 1.0)
+        centred_roots = roots - counts @ roots / counts.sum()
+        excesses = 9 / 2 * centred_roots**2 - 1 / np.maximum(dof, 1.0)
         excess = float(counts**2 @ excesses / (counts @ counts))
         self.noise_dof = 1 / min(max(excess, 1 / MOST_NOISE_DOF), 1.0)
         prior_dof = POOLED_DOF + self.noise_dof
@@ -369,46 +381,46 @@ class _Fit:
         influence of a task that counts is shortened by its own share of the mean.
         """
         mean = estimate.mean
-        expected = np.maximum(moments.influence_means, 1e-12)
-        dof = np.maximum(expected**2 / np.maximum(moments.influence_squares, 1e-24), 1.0)
-        values, vectors = np.linalg.eigh(mean.covariance)
-        influence = mean.scores @ (vectors * np.sqrt(np.maximum(values, 0.0)))
+        expected_squares = np.maximum(moments.influence_means, 1e-12)
+        dof = np.maximum(expected_squares**2 / np.maximum(moments.influence_squares, 1e-24), 1.0)
+        eigenvalues, eigenvectors = np.linalg.eigh(mean.covariance)
+        influence = mean.scores @ (eigenvectors * np.sqrt(np.maximum(eigenvalues, 0.0)))
         score_variances = moments.score_variances
         z_scores = mean.scores / np.sqrt(np.maximum(score_variances, 1e-9 * score_variances.max() + screen.TINY))
         z_scores /= np.sqrt(self.tolerances)
-        expected *= self.tolerances.mean(axis=1)
+        expected_squares *= self.tolerances.mean(axis=1)
         self.collusion = screen.weigh_collusion(influence, float(np.median(dof)))
         # Outliers inflate the variance between tasks and hide in it, so tasks are compared with each other. But the
         # part of an influence that is due to the noise of rows is real, even if most tasks happen to be equal.
         between_shares = estimate.diagonal * moments.squares
         noise_shares = np.clip(1 - np.median(between_shares, axis=0), LEAST_SCALE, 1.0)
-        distance = np.minimum(
-            screen.weigh_influence(np.vecdot(influence, influence) / expected, dof, float(noise_shares.mean())),
+        distance_weights = np.minimum(
+            screen.weigh_influence(np.vecdot(influence, influence) / expected_squares, dof, float(noise_shares.mean())),
             screen.weigh_coordinates(z_scores, noise_shares),
         )
-        weights = screen.weigh_leverage(moments.leverages) * distance * self.collusion
+        weights = screen.weigh_leverage(moments.leverages) * distance_weights * self.collusion
         change = float(np.abs(weights - self.weights).max())
-        # A weight falls at once and rises by half the way, which keeps the iteration from swinging.
+        # A weight falls at once and rises by half the way, which keeps the iteration from oscillating.
         self.weights = np.maximum(np.minimum(weights, (weights + self.weights) / 2), 1e-12)
         return change
 
 
 def _assign_terms(design: Design) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Return the term of each parameter and the kind of each term. The intercepts are the last of both."""
-    slopes = design.features - design.has_intercept
-    groups = list(design.groups or [(0, feature) for feature in range(slopes)])
+    slope_count = design.features - design.has_intercept
+    groups = list(design.groups or [(0, feature) for feature in range(slope_count)])
     if design.has_intercept:
         groups.append((max((kind for kind, _ in groups), default=-1) + 1, 0))
-    distinct, terms = np.unique(np.array(groups), axis=0, return_inverse=True)
-    return np.repeat(terms.ravel(), design.scores), distinct[:, 0]
+    distinct_terms, terms = np.unique(np.array(groups), axis=0, return_inverse=True)
+    return np.repeat(terms.ravel(), design.scores), distinct_terms[:, 0]
 
 
-def _find_principal_axes(deviations: Block, count: int) -> Block:
+def _find_principal_axes(deviations: Block, axis_count: int) -> Block:
     """Return the leading right singular vectors (F, d, count) of each matrix (F, n, d), times their values."""
     if deviations.shape[1] <= deviations.shape[2]:
-        _, vectors = np.linalg.eigh(deviations @ deviations.mT)
-        axes: Block = deviations.mT @ vectors
+        _, eigenvectors = np.linalg.eigh(deviations @ deviations.mT)
+        axes: Block = deviations.mT @ eigenvectors
     else:
-        values, vectors = np.linalg.eigh(deviations.mT @ deviations)
-        axes = vectors * np.sqrt(np.maximum(values, 0.0))[:, None, :]
-    return axes[:, :, ::-1][:, :, :count]
+        eigenvalues, eigenvectors = np.linalg.eigh(deviations.mT @ deviations)
+        axes = eigenvectors * np.sqrt(np.maximum(eigenvalues, 0.0))[:, None, :]
+    return axes[:, :, ::-1][:, :, :axis_count]

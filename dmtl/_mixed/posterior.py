@@ -1,6 +1,6 @@
-"""A rank's own model: the mean over the priors that other tasks offer and learning alone, weighed by ``evidence``.
+"""A rank's posterior model: the average, by evidence, of learning alone and of its fits under the other tasks' priors.
 
-Every operation works on one task's numbers at a time. So a task gets the same bits in any batch.
+Every operation works on one task's numbers at a time. So a task gets bitwise equal results in any batch.
 """
 
 from __future__ import annotations
@@ -37,48 +37,59 @@ Rows = PseudoRows | Observations
 def find_posteriors(
     rows: Sequence[Rows], alone: Sequence[Alone], priors: Sequence[Prior], design: Design, is_cut_off: bool
 ) -> list[OwnModel]:
-    """Return the posterior of each task. The ``priors`` come from one fit."""
-    by_length = defaultdict[int, list[int]](list)
-    for index, own in enumerate(rows):
-        by_length[len(own.y)].append(index)
+    """Return the posterior of each task. The ``priors`` come from one fit.
+
+    ``is_cut_off`` says that too few summaries have arrived for any majority to be trusted.
+    """
+    indices_by_length = defaultdict[int, list[int]](list)
+    for index, task_item in enumerate(rows):
+        indices_by_length[len(task_item.y)].append(index)
     posteriors: dict[int, OwnModel] = {}
 
-    def add(batch: Sequence[int], offers: bool = True) -> None:
-        parts = [rows[one] for one in batch], stack_alone([alone[one] for one in batch]), [priors[one] for one in batch]
+    def fit_and_store(batch: Sequence[int], uses_priors: bool = True) -> None:
+        parts = (
+            [rows[task] for task in batch],
+            stack_alone([alone[task] for task in batch]),
+            [priors[task] for task in batch],
+        )
         with suppress(np.linalg.LinAlgError):
-            for index, own in zip(batch, _fit_batch(*parts, design, is_cut_off, offers), strict=True):
-                if not offers or np.isfinite(own.model.sum() + own.covariance.sum()):
-                    posteriors[index] = own
+            for index, task_item in zip(batch, _fit_batch(*parts, design, is_cut_off, uses_priors), strict=True):
+                if not uses_priors or np.isfinite(task_item.model.sum() + task_item.covariance.sum()):
+                    posteriors[index] = task_item
 
-    for length, indices in by_length.items():
+    for length, indices in indices_by_length.items():
         if design.has_noise:
             for batch in split_into_batches(
                 indices, max(length * len(WIDTHS) * len(NOISE_STEPS), design.parameters**2)
             ):
-                add(batch)
-    # Liars can make a prior so extreme that the arithmetic breaks down. That costs only the task that it concerns.
-    for offers in (True, False):
+                fit_and_store(batch)
+    # Byzantine tasks can make a prior so extreme that the arithmetic fails. Only the task with that prior then learns
+    # alone.
+    for uses_priors in (True, False):
         for index in range(len(rows)):
             if index not in posteriors:
-                add([index], offers)
+                fit_and_store([index], uses_priors)
     return [posteriors[index] for index in range(len(rows))]
 
 
 def _fit_batch(
-    rows: Sequence[Rows], alone: Alone, priors: Sequence[Prior], design: Design, is_cut_off: bool, offers: bool
+    rows: Sequence[Rows], alone: Alone, priors: Sequence[Prior], design: Design, is_cut_off: bool, uses_priors: bool
 ) -> Iterator[OwnModel]:
-    """Yield the posteriors of tasks of least squares, or of one other task; without ``offers`` they learn alone."""
-    offered = list(zip(*((prior, *prior.rivals) for prior in priors), strict=True)) if offers else []
-    may_be_alone = not (design.is_classical and offers)
+    """Yield the posteriors of a batch of least-squares tasks, or of a single task of classes or counts.
+
+    Without ``uses_priors`` the tasks learn alone.
+    """
+    offered_priors = list(zip(*((prior, *prior.rivals) for prior in priors), strict=True)) if uses_priors else []
+    has_alone_candidate = not (design.is_classical and uses_priors)
     if design.has_noise:
         tasks = stack_tasks(cast(list[PseudoRows], rows))
-        candidates = [learn_alone(tasks, alone, priors[0].noise, design)] if may_be_alone else []
-        candidates += [cooperate(tasks, offer, design) for offer in offered]
+        candidates = [learn_alone(tasks, alone, priors[0].noise, design)] if has_alone_candidate else []
+        candidates += [cooperate(tasks, candidate_priors, design) for candidate_priors in offered_priors]
     else:
         own_rows = cast(Observations, rows[0])
         own_alone = Alone(*(part[0] for part in alone))
-        candidates = [learn_alone_by_laplace(own_rows, own_alone, design)] if may_be_alone else []
-        candidates += [cooperate_by_laplace(own_rows, prior, design) for (prior,) in offered]
+        candidates = [learn_alone_by_laplace(own_rows, own_alone, design)] if has_alone_candidate else []
+        candidates += [cooperate_by_laplace(own_rows, prior, design) for (prior,) in offered_priors]
 
     log_evidence, models, prior_covariances, noises = (
         np.stack(parts, axis=1) for parts in zip(*candidates, strict=True)
@@ -89,7 +100,7 @@ def _fit_batch(
             return tasks.x.mT @ tasks.x / noises[:, None, None]
         return expand(own_rows, models[0]).curvature[None]
 
-    def condition(covariances: Block, models: Mat, noises: Vec) -> Block:
+    def compute_posterior_covariances(covariances: Block, models: Mat, noises: Vec) -> Block:
         """Return the posterior covariances that go with these prior ones."""
         systems = np.eye(design.parameters) + covariances @ compute_curvatures(models, noises)
         return np.linalg.solve(systems, covariances)
@@ -97,7 +108,7 @@ def _fit_batch(
     row_counts = tasks.rows if design.has_noise else np.array([len(own_rows.y)])
     reliabilities = measure_reliability(row_counts)
     alone_shares = ALONE_SHARE * reliabilities
-    is_trusting = bool(may_be_alone and offers and design.trust_majority and not is_cut_off)
+    is_trusting = bool(has_alone_candidate and uses_priors and design.trust_majority and not is_cut_off)
     if is_trusting and priors[0].has_majority and (design.has_noise or design.family == "poisson"):
         if design.has_noise:
             variances = describe_columns(tasks, design, unit=0.0).variances
@@ -106,41 +117,44 @@ def _fit_batch(
             variances = np.average(deviations**2, axis=0, weights=own_rows.weights)[None]
         alone_shares /= measure_extrapolation(variances, alone, priors[0].column_variances, design)
     shares = weigh_candidates(log_evidence, alone_shares)
-    likeliest = (np.arange(len(shares)), shares.argmax(axis=1))
-    noise = noises[likeliest]
-    # The posterior of counts uses the common dispersion, which liars can decide, so moves do not start from its mode.
-    anchors = alone.model if may_be_alone else models[:, 0]
-    if may_be_alone and offers:
+    likeliest_index = (np.arange(len(shares)), shares.argmax(axis=1))
+    noise = noises[likeliest_index]
+    # The posterior of counts uses the common dispersion, which Byzantine tasks can decide, so moves do not start from
+    # its mode.
+    anchors = alone.model if has_alone_candidate else models[:, 0]
+    if has_alone_candidate and uses_priors:
         x = tasks.x if design.has_noise else (own_rows.x * np.sqrt(own_rows.weights)[:, None])[None]
-        unseen = find_unseen_space(x, alone, design)
+        unseen_space = find_unseen_space(x, alone, design)
     if is_trusting:
-        anchors = anchors + unseen.project(_find_undisputed(priors, alone, design)[:, None])[:, 0]
+        anchors = anchors + unseen_space.project(_find_undisputed(priors, alone, design)[:, None])[:, 0]
     moves = np.where(shares[:, :, None] > 0, models - anchors[:, None], 0.0)
     moves[:, 0] = 0.0
-    if may_be_alone and offers:
-        has_majority = np.array([[False, *(one.has_majority for one in (prior, *prior.rivals))] for prior in priors])
+    if has_alone_candidate and uses_priors:
+        has_majority = np.array(
+            [[False, *(candidate_prior.has_majority for candidate_prior in (prior, *prior.rivals))] for prior in priors]
+        )
         has_majority &= not is_cut_off
-        is_free = has_majority & design.trust_majority
-        is_free[:, 0] = True
-        budget_shares = unseen.divide_budget(priors[0].reaches, design.scores)
+        is_unlimited = has_majority & design.trust_majority
+        is_unlimited[:, 0] = True
+        budget_shares = unseen_space.divide_budget(priors[0].reaches, design.scores)
         allowances = compute_allowances(
             priors[0].attested_sizes, has_majority, alone, noises[:, 0], row_counts, budget_shares, design
         )
-        undisputed = (anchors - alone.model)[:, None]  # It has used up a part of the allowances.
-        free_moves = unseen.bound(moves + undisputed, allowances) - undisputed
-        free_moves[:, 0] = 0.0
-        # The other candidates start from the mean of the free ones.
-        free_shares = weigh_candidates(np.where(is_free, log_evidence, -np.inf), alone_shares)
-        start = (free_shares[:, :, None] * free_moves).sum(axis=1, keepdims=True)
-        limited = unseen.bound(moves - start, allowances)
+        undisputed_moves = (anchors - alone.model)[:, None]  # These moves have used up a part of the allowances.
+        unlimited_moves = unseen_space.bound(moves + undisputed_moves, allowances) - undisputed_moves
+        unlimited_moves[:, 0] = 0.0
+        # The other candidates start from the mean of the unlimited ones.
+        unlimited_shares = weigh_candidates(np.where(is_unlimited, log_evidence, -np.inf), alone_shares)
+        start_moves = (unlimited_shares[:, :, None] * unlimited_moves).sum(axis=1, keepdims=True)
+        limited_moves = unseen_space.bound(moves - start_moves, allowances)
         support = measure_support(log_evidence, alone_shares) / reliabilities[:, None]
-        alone_covariances = condition(prior_covariances[:, 0], alone.model, noises[:, 0])
+        alone_covariances = compute_posterior_covariances(prior_covariances[:, 0], alone.model, noises[:, 0])
         alone_variances = np.abs(np.diagonal(alone_covariances, axis1=1, axis2=2))
         squared_errors = alone_variances + (models[:, 0] - anchors) ** 2
-        limited = shorten_moves(limited, support, alone, squared_errors, design)
-        moves = np.where(is_free[:, :, None], free_moves, start + limited)
+        limited_moves = shorten_moves(limited_moves, support, alone, squared_errors, design)
+        moves = np.where(is_unlimited[:, :, None], unlimited_moves, start_moves + limited_moves)
     model = anchors + (shares[:, :, None] * moves).sum(axis=1)
-    covariances = condition(prior_covariances[likeliest], model, noise)
+    covariances = compute_posterior_covariances(prior_covariances[likeliest_index], model, noise)
     means = np.array([prior.mean for prior in priors])
     common_slopes = priors[0].common_slopes
     if is_trusting and priors[0].has_majority and common_slopes.any():
@@ -149,28 +163,30 @@ def _fit_batch(
         covariances = covariances + move[:, :, None] * move[:, None, :]  # Intervals allow for either slope.
     if design.family == "bernoulli" and not design.is_classical:
         model = moderate(own_rows, model[0], covariances[0])[None]
-    if may_be_alone and offers:  # Where a slope was not taken from the others, intervals allow for theirs too.
-        doubts = unseen.project((means - model)[:, None])[:, 0]
-        covariances = covariances + doubts[:, :, None] * doubts[:, None, :]
+    if has_alone_candidate and uses_priors:  # Intervals also allow for the population's slopes that were not adopted.
+        unseen_residuals = unseen_space.project((means - model)[:, None])[:, 0]
+        covariances = covariances + unseen_residuals[:, :, None] * unseen_residuals[:, None, :]
     for index, prior in enumerate(priors):
-        best = int(log_evidence[index, may_be_alone:].argmax()) if offers else 0
+        best_index = int(log_evidence[index, has_alone_candidate:].argmax()) if uses_priors else 0
         yield OwnModel(
             model[index],
             (covariances[index] + covariances[index].T) / 2,
             float(noise[index]),
-            float(shares[index, may_be_alone:].sum()),
-            (prior, *prior.rivals)[best]._replace(dispersion=prior.dispersion),
+            float(shares[index, has_alone_candidate:].sum()),
+            (prior, *prior.rivals)[best_index]._replace(dispersion=prior.dispersion),
         )
 
 
 def _find_undisputed(priors: Sequence[Prior], alone: Alone, design: Design) -> Mat:
-    """Return (n, d) the attested slopes that all camps at least have, for the columns that are constant in each task.
+    """Return the slopes (n, d) on which all camps agree, for the columns that are constant within each task.
+
+    Such a slope is the one nearest to zero within the range of the camps' means, clipped to its attested size.
 
     A task's rows may show that it differs from the others, but not in the slope of a column that they do not vary. So
     it starts from these slopes there, also if it learns alone.
     """
-    means = np.array([[one.mean for one in (prior, *prior.rivals)] for prior in priors])
-    smallest = np.clip(0.0, means.min(axis=1), means.max(axis=1))
-    undisputed: Mat = np.nan_to_num(smallest.clip(-priors[0].attested_sizes, priors[0].attested_sizes))
-    undisputed[:, design.is_slope] *= ~alone.varies.repeat(design.scores, axis=1)
-    return undisputed
+    means = np.array([[candidate_prior.mean for candidate_prior in (prior, *prior.rivals)] for prior in priors])
+    smallest_slopes = np.clip(0.0, means.min(axis=1), means.max(axis=1))
+    slopes: Mat = np.nan_to_num(smallest_slopes.clip(-priors[0].attested_sizes, priors[0].attested_sizes))
+    slopes[:, design.is_slope] *= ~alone.varies.repeat(design.scores, axis=1)
+    return slopes

@@ -1,8 +1,8 @@
-"""Expectation propagation: the quadratic form that best stands for rows of classes under a given prior.
+"""Expectation propagation: the quadratic form that best approximates a classification loss under a given prior.
 
-An expansion at the mode sees no curvature where a model separates a task's few rows, and so loses nearly all that they
-say. Expectation propagation gives each row the quadratic term with which the posterior of its scores has the right
-mean and covariance. With many rows the two agree.
+An expansion at the mode sees no curvature where a model separates a task's few rows, and so loses nearly all their
+information. Expectation propagation gives each row the quadratic term with which the posterior of its scores has the
+right mean and covariance. With many rows the two agree.
 
 Minka, "Expectation propagation for approximate Bayesian inference", UAI 2001.
 """
@@ -24,13 +24,13 @@ __all__ = ["propagate"]
 SWEEPS = 4
 DAMPING = 0.7
 MOST_GAIN = 10.0
-"""The most log-likelihood that the term of one row may promise. A surprising row has a slope and hardly any curvature,
-so its parabola would promise hundreds, and the variance between tasks would grow to collect them."""
+"""The largest gain in log-likelihood that the term of one row may predict. A surprising row has a slope and hardly any
+curvature, so its parabola would predict hundreds, and the variance between tasks would grow to collect them."""
 MOST_NARROWING = 0.9
 """The largest share of its cavity's variance that one row may remove; at 1 its curvature would be infinite."""
 QUADRATURE_NODES = 24
 RANDOM_NODES = 128
-"""Points at which a row of more than two classes is evaluated."""
+"""The number of points at which the likelihood of a row with more than two classes is evaluated."""
 
 
 class _Terms(NamedTuple):
@@ -50,31 +50,40 @@ def propagate(rows: Observations, mean: Vec, covariance: Mat, mode: Vec) -> Quad
     span = RowSpan(rows, len(mean))
     prior = span.project(mean), span.project_covariance(covariance)
     for _ in range(SWEEPS):
-        matched = _match_moments(rows, *_find_cavities(span.rows, terms, *prior))
-        terms = _Terms(*(old + DAMPING * (new - old) for old, new in zip(terms, matched, strict=True)))
+        matched_terms = _match_moments(rows, *_find_cavities(span.rows, terms, *prior))
+        terms = _Terms(
+            *(
+                old_term + DAMPING * (new_term - old_term)
+                for old_term, new_term in zip(terms, matched_terms, strict=True)
+            )
+        )
     return add_rows(rows, *terms)
 
 
 def _find_cavities(rows: Observations, terms: _Terms, mean: Vec, covariance: Mat) -> tuple[Mat, Block]:
     """Return the posterior means (m, c) and covariances (m, c, c) of each row's scores without that row."""
-    count, features = rows.x.shape
-    scores = terms.linear.shape[1]
+    row_count, feature_count = rows.x.shape
+    score_count = terms.linear.shape[1]
     quadratic = add_rows(rows, *terms)
-    posterior = np.linalg.solve(np.eye(len(mean)) + covariance @ quadratic.curvature, covariance)
-    model = mean + posterior @ (quadratic.linear - quadratic.curvature @ mean)
-    halves = (rows.x @ posterior.reshape(features, -1)).reshape(count, scores, features, scores)
-    variances = np.einsum("mcqe,mq->mce", halves, rows.x)
+    posterior_covariance = np.linalg.solve(np.eye(len(mean)) + covariance @ quadratic.curvature, covariance)
+    model = mean + posterior_covariance @ (quadratic.linear - quadratic.curvature @ mean)
+    half_products = (rows.x @ posterior_covariance.reshape(feature_count, -1)).reshape(
+        row_count, score_count, feature_count, score_count
+    )
+    variances = np.einsum("mcqe,mq->mce", half_products, rows.x)
     # A row of weight 3 is three rows, of which one is taken out.
-    removed = np.minimum(rows.weights, 1.0)[:, None, None] * variances
-    widening = np.linalg.inv(np.eye(scores) - removed @ terms.curvatures)
-    return _apply(widening, rows.x @ model.reshape(features, -1) - _apply(removed, terms.linear)), widening @ variances
+    removed_variances = np.minimum(rows.weights, 1.0)[:, None, None] * variances
+    widening = np.linalg.inv(np.eye(score_count) - removed_variances @ terms.curvatures)
+    return _apply(
+        widening, rows.x @ model.reshape(feature_count, -1) - _apply(removed_variances, terms.linear)
+    ), widening @ variances
 
 
 def _match_moments(rows: Observations, means: Mat, variances: Block) -> _Terms:
-    """Return the terms that change these cavities as the rows themselves do."""
-    scores = means.shape[1]
-    nodes, node_weights = _list_nodes(scores)
-    contrasts = class_contrasts(scores + 1) if rows.family == "categorical" else np.array([[0.0], [1.0]])
+    """Return the quadratic terms that change each cavity's mean and covariance as the row's likelihood does."""
+    score_count = means.shape[1]
+    nodes, node_weights = _list_nodes(score_count)
+    contrasts = class_contrasts(score_count + 1) if rows.family == "categorical" else np.array([[0.0], [1.0]])
     labels = rows.y.astype(np.int64)
     # Only the symmetric root is continuous where variances are equal; any other lets rounding turn the nodes.
     spreads, axes = np.linalg.eigh(variances)
@@ -82,28 +91,30 @@ def _match_moments(rows: Observations, means: Mat, variances: Block) -> _Terms:
     logits = contrasts @ (means[:, :, None] + symmetric_roots @ nodes.T)
     probabilities = np.exp(np.maximum(logits - logits.max(axis=1, keepdims=True), -200.0))
     probabilities /= probabilities.sum(axis=1, keepdims=True)
-    tilted = probabilities[np.arange(len(labels)), labels] * node_weights
-    tilted /= tilted.sum(axis=1, keepdims=True)
+    tilted_weights = probabilities[np.arange(len(labels)), labels] * node_weights
+    tilted_weights /= tilted_weights.sum(axis=1, keepdims=True)
     # The derivatives of the logarithm of a row's expected probability by the mean of its cavity.
-    class_shares = _apply(probabilities, tilted)
-    class_products = (probabilities * tilted[:, None, :]) @ probabilities.mT
-    class_bends = class_shares[:, :, None] * (np.eye(len(contrasts)) + class_shares[:, None, :]) - 2 * class_products
+    class_shares = _apply(probabilities, tilted_weights)
+    class_products = (probabilities * tilted_weights[:, None, :]) @ probabilities.mT
+    class_hessians = class_shares[:, :, None] * (np.eye(len(contrasts)) + class_shares[:, None, :]) - 2 * class_products
     gradients = contrasts[labels] - class_shares @ contrasts
-    # The curvature is the inverse of (inverse bend - variance), which errors of the quadrature must not make negative.
-    bends = contrasts.T @ class_bends @ contrasts
+    # The curvature is the inverse of (inverse Hessian - variance), which errors of the quadrature must not make
+    # negative.
+    hessians = contrasts.T @ class_hessians @ contrasts
     lengths = np.maximum(np.vecdot(gradients, gradients), LEAST_CURVATURE)
-    lacking = np.maximum(1 / (2 * MOST_GAIN) - np.vecdot(gradients, _apply(bends, gradients)) / lengths**2, 0.0)
-    bends += lacking[:, None, None] * gradients[:, :, None] * gradients[:, None, :]
-    roots = _take_roots(bends, LEAST_CURVATURE)
-    values, vectors = np.linalg.eigh(roots.mT @ variances @ roots)
-    roots = roots @ vectors / np.sqrt(1 - np.minimum(values, MOST_NARROWING))[:, None, :]
+    deficits = np.maximum(1 / (2 * MOST_GAIN) - np.vecdot(gradients, _apply(hessians, gradients)) / lengths**2, 0.0)
+    hessians += deficits[:, None, None] * gradients[:, :, None] * gradients[:, None, :]
+    roots = _take_roots(hessians, LEAST_CURVATURE)
+    eigenvalues, eigenvectors = np.linalg.eigh(roots.mT @ variances @ roots)
+    roots = roots @ eigenvectors / np.sqrt(1 - np.minimum(eigenvalues, MOST_NARROWING))[:, None, :]
     curvatures = roots @ roots.mT
     return _Terms(curvatures, gradients + _apply(curvatures, means + _apply(variances, gradients)))
 
 
-def _take_roots(matrices: Block, least_eigenvalue: float) -> Block:
-    values, vectors = np.linalg.eigh(matrices)
-    roots: Block = vectors * np.sqrt(np.maximum(values, least_eigenvalue))[:, None, :]
+def _take_roots(matrices: Block, min_eigenvalue: float) -> Block:
+    """Return a square root of each symmetric matrix, whose eigenvalues are first raised to ``min_eigenvalue``."""
+    eigenvalues, eigenvectors = np.linalg.eigh(matrices)
+    roots: Block = eigenvectors * np.sqrt(np.maximum(eigenvalues, min_eigenvalue))[:, None, :]
     return roots
 
 
@@ -118,6 +129,6 @@ def _list_nodes(dimension: int) -> tuple[Mat, Vec]:
     if dimension == 1:
         nodes, weights = np.polynomial.hermite_e.hermegauss(QUADRATURE_NODES)
         return nodes[:, None], weights / weights.sum()
-    half = np.random.default_rng(0).standard_normal((max(RANDOM_NODES // 2, 2 * dimension), dimension))
-    half = np.linalg.qr(half).Q * np.sqrt(len(half))
-    return np.concatenate((half, -half)), np.full(2 * len(half), 0.5 / len(half))
+    half_nodes = np.random.default_rng(0).standard_normal((max(RANDOM_NODES // 2, 2 * dimension), dimension))
+    half_nodes = np.linalg.qr(half_nodes).Q * np.sqrt(len(half_nodes))
+    return np.concatenate((half_nodes, -half_nodes)), np.full(2 * len(half_nodes), 0.5 / len(half_nodes))

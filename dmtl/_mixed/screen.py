@@ -1,4 +1,4 @@
-"""The screen of summaries: how much each task may count in the fit of the population.
+"""The screen of summaries: the robust weights with which tasks enter the fit of the population.
 
 Every rule compares a task with the median or the upper quartile of all tasks, so that it has no units and a quarter of
 the tasks cannot move it beyond the honest ones. Impossible summaries never get here; see ``summary.factorise``.
@@ -28,48 +28,49 @@ __all__ = [
 ]
 
 FEWEST_TASKS = 4
-"""With fewer tasks no majority says what is typical."""
+"""The fewest tasks that are screened. With fewer, no majority defines typical values."""
 TINY = 1e-300
 PANEL_TASKS = 256
-"""Most tasks that are compared with each other. A group below one in so many tasks can hardly move the fit."""
+"""The most tasks that are compared with each other. A group below one in this many tasks can hardly move the fit."""
 ORDINARY_EVENTS = 2.0
-"""So many events surprise nobody, however few were expected."""
+"""This number of events is never taken as unusual, however few were expected."""
 INFORMATION_CAP = 3.0
-"""Times the upper quartile up to which the information of a task's rows counts."""
+"""The cap on the information of a task's rows, as a multiple of the upper quartile over all tasks."""
 MAD_TO_SD = 1.48
-"""The standard deviation of a normal law over its median absolute deviation."""
+"""The standard deviation of a normal distribution over its median absolute deviation."""
 TRIMMED_VARIANCE = 1.3
 """The central four fifths of a normal sample have 1 / (1 + this) of its variance."""
 LEAST_IMPORTANCE = 0.05
-"""A coordinate counts by the share of its variance that is not noise, and by so much even if it is all noise."""
+"""A coordinate counts by the share of its variance that is not noise, and by this amount even if it is all noise."""
 SINGLE_MARGIN = 1.2
-"""Standard deviations beyond the largest of d normal numbers from which on one z-score lowers a weight."""
+"""One z-score lowers a weight if it exceeds the expected maximum of d normal numbers by this many standard deviations.
+"""
 APART = 1.6
-"""Normal quantile of the distance from the central tasks beyond which a task's weight falls."""
+"""The normal quantile of the distance from the central tasks beyond which a task's weight falls."""
 CHANCE_COSINE = 1.5
-"""Standard deviations of the cosine of two independent directions, beyond which they begin to count as one."""
+"""Two directions begin to count as one if their cosine exceeds this many standard deviations of a chance cosine."""
 MOST_CHANCE_COSINE = 0.8
-"""If chance alone reaches such a cosine, there are too few dimensions to tell collusion."""
+"""If chance alone reaches such a cosine, there are too few dimensions to detect collusion."""
 FULL_TRUST = 1.0
 NO_TRUST = 3.3
-"""Normal quantiles of the length of a task's influence: beyond the first it is cut, and beyond the second it fades."""
+"""The normal quantile of an influence's length beyond which it fades to 0. Beyond ``FULL_TRUST`` it is clipped."""
 MARGIN = 1.3
-"""Times the usual one up to which a task's leverage, or the size of its group costs no weight."""
+"""A task loses no weight while its leverage, or the size of its group, is at most this multiple of the usual one."""
 LEAST_MISFIT = 2.5
-"""Times the usual squared deviation below which a task fits: real tasks differ more than their model says."""
+"""A task fits below this multiple of the usual squared deviation, since real tasks differ more than the model says."""
 CLEAR = 4.0
-"""Standard errors beyond which a difference is not taken for chance."""
+"""The number of standard errors beyond which a difference is not attributed to chance."""
 REWEIGHTINGS = 3
-"""Steps of a robust estimate of centre and scale."""
+"""The number of steps of a robust estimate of centre and scale."""
 
 
 class Columns(NamedTuple):
-    """What the summaries of n tasks say about their p features, the constant not counted."""
+    """The means and variances of the p features, without the constant, in the summaries of n tasks."""
 
     means: Mat
-    """(n, p); zeros without an intercept."""
+    """(n, p) The mean of each feature in each task, or zeros without an intercept."""
     variances: Mat
-    """(n, p) within each task."""
+    """(n, p) The variance of each feature within each task."""
     information: Vec
     """(n,) The curvature of the intercept, which is the number of rows for least squares."""
 
@@ -130,7 +131,7 @@ def find_tolerances(tasks: Tasks, design: Design) -> Mat:
 
 
 def cap_information(tasks: Tasks, design: Design) -> Tasks:
-    """Return the tasks, none with far more information than the others, or large liars would decide the variances."""
+    """Return the tasks with their information capped, since large Byzantine tasks would otherwise set the variances."""
     sizes = describe_columns(tasks, design).information
     cap = INFORMATION_CAP * float(upper_quartile(sizes)) + TINY
     factors = np.sqrt(cap / np.maximum(sizes, cap))[:, None]
@@ -144,27 +145,30 @@ def weigh_leverage(leverages: Vec) -> Vec:
     return weights
 
 
-def weigh_influence(relative_squares: Vec, dof: Vec, least_scale: float) -> Vec:
-    """Return weights (n,) by how hard each task pulls on the population: Huber's, and falling for remote tasks.
+def weigh_influence(relative_squares: Vec, dof: Vec, min_scale: float) -> Vec:
+    """Return weights (n,) by the size of each task's influence: Huber's weights, which fall faster for remote tasks.
 
     ``relative_squares`` are squared lengths over their expectation, each with its degrees of freedom ``dof``. They are
-    compared with their median, but with no less than ``least_scale``.
+    compared with their median, but with no less than ``min_scale``.
     """
-    scale = max(float(np.median(relative_squares / chi_squared_quantile(dof, 0.0))), least_scale)
-    cut = scale * chi_squared_quantile(dof, FULL_TRUST)
-    fade = scale * np.maximum(chi_squared_quantile(dof, NO_TRUST), LEAST_MISFIT)
-    weights: Vec = np.sqrt(cut / np.maximum(relative_squares, cut)) * (fade / np.maximum(relative_squares, fade)) ** 2
+    scale = max(float(np.median(relative_squares / chi_squared_quantile(dof, 0.0))), min_scale)
+    clip_limits = scale * chi_squared_quantile(dof, FULL_TRUST)
+    fade_limits = scale * np.maximum(chi_squared_quantile(dof, NO_TRUST), LEAST_MISFIT)
+    weights: Vec = (
+        np.sqrt(clip_limits / np.maximum(relative_squares, clip_limits))
+        * (fade_limits / np.maximum(relative_squares, fade_limits)) ** 2
+    )
     return weights
 
 
 def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
-    """Return weights (n,) that fall for tasks whose ``z_scores`` (n, d) lie apart from those of the central tasks.
+    """Return weights (n,) that fall for tasks whose ``z_scores`` (n, d) lie far from those of the central tasks.
 
     A group of outliers inflates the variance between tasks and hides in it. So centre and scale are taken from the four
     fifths of the tasks that lie closest together, as for the minimum covariance determinant. ``noise_shares`` (d,) are
     the parts of the variances that are due to the noise of rows, which is real even if most tasks happen to be equal.
     """
-    count, parameters = z_scores.shape
+    task_count, parameter_count = z_scores.shape
     importance = (1 + LEAST_IMPORTANCE - noise_shares) ** 2
     importance /= importance.sum()
     dof = 1 / (importance @ importance)
@@ -173,16 +177,16 @@ def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
     variances = (MAD_TO_SD * np.median(np.abs(z_scores - centres), axis=0)) ** 2
     for _ in range(REWEIGHTINGS):
         distances = (z_scores - centres) ** 2 / np.maximum(variances, noise_shares) @ importance
-        central = z_scores[np.argsort(distances, kind="stable")[: count - count // 5]]
-        centres = central.mean(axis=0)
-        variances = correction * central.var(axis=0, ddof=1)
+        central_scores = z_scores[np.argsort(distances, kind="stable")[: task_count - task_count // 5]]
+        centres = central_scores.mean(axis=0)
+        variances = correction * central_scores.var(axis=0, ddof=1)
     squares = (z_scores - centres) ** 2 / np.maximum(variances, noise_shares)
     joint_limit = float(chi_squared_quantile(dof, APART))
-    largest_by_chance = np.sqrt(2 * np.log(2 * parameters))
-    single_limit = max((largest_by_chance + SINGLE_MARGIN) ** 2, 2 * float(np.median(squares.max(axis=1))))
+    expected_maximum = np.sqrt(2 * np.log(2 * parameter_count))
+    single_limit = max((expected_maximum + SINGLE_MARGIN) ** 2, 2 * float(np.median(squares.max(axis=1))))
     joint_limit = max(joint_limit, LEAST_MISFIT * float(np.median(squares @ importance)))
     excess = np.maximum(squares @ importance / joint_limit, squares.max(axis=1) / single_limit)
-    excess /= 1 + FEWEST_TASKS / count  # The scale of a few tasks is itself uncertain.
+    excess /= 1 + FEWEST_TASKS / task_count  # The scale of a few tasks is itself uncertain.
     weights: Vec = np.maximum(excess, 1.0) ** -3.0
     return weights
 
@@ -194,21 +198,24 @@ def weigh_collusion(influence: Block, dof: float) -> Vec:
     no group is suspect.
 
     A task is compared with the tasks of its own panel alone, so that the cost is linear in n. Unlike a sample of
-    reference tasks, the panels cannot be avoided: wherever a group with a share s of all tasks sits, its members meet
-    on average at least that share of their panels.
+    reference tasks, the panels cannot be avoided: however the members of a group with a share s of all tasks are
+    spread, they are on average at least that share of their panels. A panel is every j-th task, with at most
+    ``PANEL_TASKS`` tasks.
     """
-    chance = CHANCE_COSINE / np.sqrt(dof)
-    if chance > MOST_CHANCE_COSINE:
+    chance_cosine = CHANCE_COSINE / np.sqrt(dof)
+    if chance_cosine > MOST_CHANCE_COSINE:
         return np.ones(len(influence))
     directions = influence / np.maximum(np.linalg.norm(influence, axis=1, keepdims=True), TINY)
     panel_count = -(-len(influence) // PANEL_TASKS)
     group_sizes = np.empty(len(influence))
-    for first in range(panel_count):
-        panel = np.ascontiguousarray(directions[first::panel_count])
+    for panel_index in range(panel_count):
+        panel = np.ascontiguousarray(directions[panel_index::panel_count])
         # A cosine counts from its chance level on, and in full from half the way to 1.
-        cosines = np.clip(panel @ panel.T, chance, (1 + chance) / 2)
-        group_sizes[first::panel_count] = (cosines.sum(axis=1) - chance * len(panel)) / ((1 - chance) / 2)
+        cosines = np.clip(panel @ panel.T, chance_cosine, (1 + chance_cosine) / 2)
+        group_sizes[panel_index::panel_count] = (cosines.sum(axis=1) - chance_cosine * len(panel)) / (
+            (1 - chance_cosine) / 2
+        )
     group_sizes = np.maximum(group_sizes, 1.0)
-    usual = MARGIN * float(np.median(group_sizes))
-    weights: Vec = (usual / np.maximum(group_sizes, usual)) ** 2
+    size_limit = MARGIN * float(np.median(group_sizes))
+    weights: Vec = (size_limit / np.maximum(group_sizes, size_limit)) ** 2
     return weights

@@ -1,4 +1,4 @@
-"""A task's summary, the quadratic form of its likelihood, and the same as a few pseudo-rows."""
+"""A task's summary, which is the quadratic form of its loss, and the pseudo-rows that have the same quadratic form."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ __all__ = [
 T = TypeVar("T")
 
 LARGEST_NUMBER = 1e60
-"""Products of a few numbers of a summary must stay finite."""
+"""The bound on the numbers of a summary, so that products of a few of them stay finite."""
 MOST_ROWS = 1e12
 ROUNDING = 1e-10
-"""Relative size below which an eigenvalue is zero."""
+"""The relative size below which an eigenvalue is zero."""
 TOLERANCE = 1e-6
-"""Relative size of a negative eigenvalue that rounding cannot explain."""
+"""The relative size of a negative eigenvalue that rounding cannot explain."""
 BATCH_NUMBERS = 2**17
-"""Of the largest array of a batch."""
+"""The number of entries in the largest array of a batch."""
 
 
 class Design(NamedTuple):
@@ -43,30 +43,32 @@ class Design(NamedTuple):
 
     family: Family
     features: int
-    """q, with the constant."""
+    """The number q of features, including the constant."""
     scores: int
-    """c"""
+    """The number c of linear predictors of a row: one, or for a categorical target one less than its classes."""
     has_intercept: bool
     random: tuple[int, ...] | None = None
-    """The features whose slopes differ between tasks; None: learnt."""
+    """The features whose slopes differ between tasks, or None if they are learnt from the data."""
     robust: bool = True
     has_levels: bool = True
     """Whether the intercept differs between tasks."""
     groups: tuple[tuple[int, int], ...] = ()
-    """Kind and number of the term that each mapped feature belongs to; empty: the features are columns."""
+    """The kind and number of the term that each mapped feature belongs to. It is empty if the features are columns."""
     coding: Coding | None = None
-    """None if the features are not the user's columns on a common scale."""
+    """The encoding of the columns, or None if the features are not the user's columns on a common scale."""
     certify: int = 0
-    """The number of lying tasks against which intervals are certified, among all of the run; 0: a fifth."""
+    """The number of Byzantine tasks in the whole run against which intervals are certified; 0 means a fifth of all."""
     dispersion: Literal["none", "tested", "estimated"] = "none"
-    """Whether tasks share a dispersion: that of counts, or for least squares the variance of groups of rows. One that
-    is tested is 0 unless the counts clearly refute that, and the classical model only reports it."""
+    """Whether tasks share a dispersion: that of counts, or for least squares the variance of groups of rows.
+
+    A "tested" dispersion is 0 unless the counts clearly refute that, and the classical model only reports it.
+    """
     sampled_share: float = 1.0
     """The share of the run's tasks in the random sample that is fitted."""
     has_filled_gaps: bool = False
-    """Whether any summary covers rows whose gaps were filled."""
+    """Whether any summary covers rows whose missing values were imputed."""
     deciding_tasks: tuple[int, ...] = ()
-    """For each effect, the fewest tasks that can change what it means; 0 or empty if none can."""
+    """For each effect, the fewest tasks that can change its meaning. It is 0, or the tuple empty, if none can."""
     trust_majority: bool = True
     """Whether a prior that has a majority may move a task's model without the limits of ``limits``."""
 
@@ -79,7 +81,7 @@ class Design(NamedTuple):
 
     @property
     def is_exact(self) -> bool:
-        """Whether the first summaries say all that the rows can."""
+        """Whether the first summaries are sufficient statistics, so that one pass is enough."""
         return self.has_noise and self.dispersion == "none"
 
     @property
@@ -94,12 +96,12 @@ class Design(NamedTuple):
 
     @property
     def is_classical(self) -> bool:
-        """Whether this is the model of the textbooks: given random effects, and no screen."""
+        """Whether this is the classical mixed model, with user-specified random effects and without the screen."""
         return self.random is not None and not self.robust
 
     @property
     def is_slope(self) -> Mask:
-        """(d,) Which parameters are not intercepts."""
+        """(d,) Whether each parameter is a slope and not an intercept."""
         return np.arange(self.parameters) < (self.features - self.has_intercept) * self.scores
 
 
@@ -107,11 +109,11 @@ class PseudoRows(NamedTuple):
     """Rows R and targets z for which |Rw - z|^2 / 2 is a summary's quadratic form, up to a constant."""
 
     x: Mat
-    """(r, d), r the rank of the curvature."""
+    """(r, d) The rows R, where r is the rank of the curvature."""
     y: Vec
-    """(r,)"""
+    """(r,) The targets z."""
     residual: float
-    """The sum of squared residuals that no model explains; 0 for classes and counts."""
+    """The sum of squared residuals that no model explains, or 0 for classes and counts."""
     rows: int
     """The number of real rows."""
     dispersion_sums: Vec = np.zeros(0)
@@ -121,26 +123,32 @@ class Tasks(NamedTuple):
     """The pseudo-rows of n tasks, padded with zeros to the same number r."""
 
     x: Block
-    """(n, r, d)"""
+    """(n, r, d) The pseudo-rows."""
     y: Mat
-    """(n, r)"""
+    """(n, r) Their targets."""
     residuals: Vec
-    """(n,)"""
+    """(n,) The sum of squared residuals of each task that no model explains."""
     rows: Vec
-    """(n,)"""
+    """(n,) The number of real rows of each task."""
     ranks: NDArray[np.int64]
     """(n,) The number of pseudo-rows of each task without the padding."""
 
-    def select(self, chosen: Mask) -> Tasks:
-        """Return the ``chosen`` (n,) tasks."""
-        return Tasks(self.x[chosen], self.y[chosen], self.residuals[chosen], self.rows[chosen], self.ranks[chosen])
+    def select(self, is_selected: Mask) -> Tasks:
+        """Return the tasks that a boolean mask (n,) selects."""
+        return Tasks(
+            self.x[is_selected],
+            self.y[is_selected],
+            self.residuals[is_selected],
+            self.rows[is_selected],
+            self.ranks[is_selected],
+        )
 
 
-def split_into_batches(items: Sequence[T], numbers: int) -> Iterator[Sequence[T]]:
-    """Yield the items in order, in batches whose arrays fit into the processor's cache; each item needs ``numbers``."""
-    size = max(BATCH_NUMBERS // numbers, 1)
-    for start in range(0, len(items), size):
-        yield items[start : start + size]
+def split_into_batches(items: Sequence[T], item_size: int) -> Iterator[Sequence[T]]:
+    """Yield the items in order, in batches that fit into the processor's cache if each has ``item_size`` numbers."""
+    batch_size = max(BATCH_NUMBERS // item_size, 1)
+    for start in range(0, len(items), batch_size):
+        yield items[start : start + batch_size]
 
 
 def factorise(summary: Summary, design: Design) -> PseudoRows | None:
@@ -149,37 +157,41 @@ def factorise(summary: Summary, design: Design) -> PseudoRows | None:
 
 
 def factorise_all(summaries: Sequence[Summary], design: Design) -> list[PseudoRows | None]:
-    """Return what ``factorise`` returns for each summary, with the same bits."""
+    """Return the pseudo-rows of each summary, or None, bitwise equal to the results of ``factorise``."""
     batches = split_into_batches(summaries, design.parameters**2)
     return [rows for batch in batches for rows in _factorise_batch(batch, design)]
 
 
 def _factorise_batch(summaries: Sequence[Summary], design: Design) -> Iterator[PseudoRows | None]:
-    """With H = D V L V' D for the diagonal D of scales, the pseudo-rows are L^(1/2) V' D and L^(-1/2) V' D^-1 h."""
+    """Yield the pseudo-rows of each summary, or None for an impossible one.
+
+    With H = D V L V' D for the diagonal D of scales, the pseudo-rows are L^(1/2) V' D and their targets L^(-1/2) V'
+    D^-1 h.
+    """
     curvatures = np.array([summary.curvature for summary in summaries])
-    linear = np.array([summary.linear for summary in summaries])
-    is_possible = (np.abs(curvatures).max(axis=(1, 2)) <= LARGEST_NUMBER) & (np.abs(linear) <= LARGEST_NUMBER).all(
-        axis=1
-    )
+    linear_terms = np.array([summary.linear for summary in summaries])
+    is_possible = (np.abs(curvatures).max(axis=(1, 2)) <= LARGEST_NUMBER) & (
+        np.abs(linear_terms) <= LARGEST_NUMBER
+    ).all(axis=1)
     is_possible &= (np.abs([summary.dispersion_sums for summary in summaries]) <= LARGEST_NUMBER).all(axis=1)
     curvatures[~is_possible] = 0.0
-    linear[~is_possible] = 0.0
+    linear_terms[~is_possible] = 0.0
     diagonals = np.diagonal(curvatures, axis1=1, axis2=2)
-    negligible = ROUNDING**2 * diagonals.max(axis=1, keepdims=True)
+    min_diagonals = ROUNDING**2 * diagonals.max(axis=1, keepdims=True)
     # The rank must not depend on the units of the features.
-    scales = np.sqrt(np.maximum(diagonals, np.maximum(negligible, 1 / LARGEST_NUMBER)))
-    # A record has the upper triangle, and its author must get the same bits from the whole.
-    values, vectors = np.linalg.eigh(curvatures / (scales[:, :, None] * scales[:, None, :]), UPLO="U")
-    largest = np.maximum(values[:, -1], 1.0)
-    is_possible &= (diagonals.min(axis=1) >= 0) & (values[:, 0] >= -TOLERANCE * largest)
-    is_kept = values > ROUNDING * largest[:, None]
-    roots = np.sqrt(np.where(is_kept, values, 1.0))
-    targets = np.vecdot(vectors.mT, (linear / scales)[:, None, :]) / roots * is_kept
-    x = vectors.mT * roots[:, :, None] * (scales * (diagonals > negligible))[:, None, :]
-    ranks = (is_kept.sum(axis=1) * is_possible).tolist()
-    explained = np.vecdot(targets, targets).tolist()
+    scales = np.sqrt(np.maximum(diagonals, np.maximum(min_diagonals, 1 / LARGEST_NUMBER)))
+    # A sent summary has only the upper triangle, and its sender must get bitwise equal results from the full matrix.
+    eigenvalues, eigenvectors = np.linalg.eigh(curvatures / (scales[:, :, None] * scales[:, None, :]), UPLO="U")
+    max_eigenvalues = np.maximum(eigenvalues[:, -1], 1.0)
+    is_possible &= (diagonals.min(axis=1) >= 0) & (eigenvalues[:, 0] >= -TOLERANCE * max_eigenvalues)
+    is_nonzero = eigenvalues > ROUNDING * max_eigenvalues[:, None]
+    roots = np.sqrt(np.where(is_nonzero, eigenvalues, 1.0))
+    targets = np.vecdot(eigenvectors.mT, (linear_terms / scales)[:, None, :]) / roots * is_nonzero
+    x = eigenvectors.mT * roots[:, :, None] * (scales * (diagonals > min_diagonals))[:, None, :]
+    ranks = (is_nonzero.sum(axis=1) * is_possible).tolist()
+    explained_squares = np.vecdot(targets, targets).tolist()
     for index, (summary, rank) in enumerate(zip(summaries, ranks, strict=True)):
-        residual = summary.squares - explained[index] if design.has_noise else 0.0
+        residual = summary.squares - explained_squares[index] if design.has_noise else 0.0
         has_rows = 0 < rank <= summary.rows * design.scores and summary.rows <= MOST_ROWS
         if has_rows and abs(summary.squares) <= LARGEST_NUMBER and residual >= -1e3 * TOLERANCE * abs(summary.squares):
             yield PseudoRows(
@@ -194,13 +206,13 @@ def _factorise_batch(summaries: Sequence[Summary], design: Design) -> Iterator[P
 
 
 def remove_levels(tasks: Tasks, design: Design) -> tuple[Block, Mat]:
-    """Return the pseudo-rows and their targets without what the intercepts of each task explain."""
+    """Return the pseudo-rows and their targets, with the intercepts of each task projected out."""
     x = tasks.x
     y = tasks.y
-    for level in np.flatnonzero(~design.is_slope):
-        constant = x[:, :, level] / (np.linalg.norm(x[:, :, level], axis=1, keepdims=True) + 1e-300)
-        x = x - constant[:, :, None] * (constant[:, None, :] @ x)
-        y = y - constant * np.vecdot(constant, y)[:, None]
+    for intercept in np.flatnonzero(~design.is_slope):
+        unit_column = x[:, :, intercept] / (np.linalg.norm(x[:, :, intercept], axis=1, keepdims=True) + 1e-300)
+        x = x - unit_column[:, :, None] * (unit_column[:, None, :] @ x)
+        y = y - unit_column * np.vecdot(unit_column, y)[:, None]
     return x, y
 
 
@@ -217,6 +229,6 @@ def stack_tasks(tasks: Sequence[PseudoRows]) -> Tasks:
 
 
 def summarise_numbers(rows: Observations) -> Summary:
-    """Return the summary of least squares. That of several sets of rows is the sum of theirs."""
-    weighted = rows.x.T * rows.weights
-    return Summary(weighted @ rows.x, weighted @ rows.y, float(rows.weights @ rows.y**2), len(rows.y))
+    """Return the least-squares summary of some rows. The summary of several sets of rows is the sum of theirs."""
+    weighted_x = rows.x.T * rows.weights
+    return Summary(weighted_x @ rows.x, weighted_x @ rows.y, float(rows.weights @ rows.y**2), len(rows.y))
