@@ -1,4 +1,4 @@
-"""Tasks for screens that judge models where each model is for a part of the rows."""
+"""Tasks with weighted rows, on which a screen can evaluate a model that is responsible for only a part of the rows."""
 
 from __future__ import annotations
 
@@ -18,32 +18,32 @@ class Division:
     """The shares that several models have in the rows of a task, computed on first use."""
 
     def __init__(self, task: Task, models: Mat, divide: Callable[[Mat], Mat]) -> None:
-        """``divide`` maps the losses (k, m) of ``models`` (k, d) on m rows to their shares (k, m) in these rows."""
+        """Store ``divide``, which maps the losses (k, m) of ``models`` (k, d) on m rows to their shares (k, m)."""
         self.task, self.models, self.divide = task, models, divide
 
     @cached_property
     def training(self) -> Mat:
-        """(k, m) shares in the training rows."""
+        """The shares (k, m) of the models in the training rows."""
         return self.divide(cast(Weighted, self.task).row_losses(self.models))
 
     @cached_property
     def held_out(self) -> Mat:
-        """(k, m) shares in the held-out rows."""
+        """The shares (k, m) of the models in the held-out rows."""
         return self.divide(self.task.held_out_losses(self.models))
 
-    def parts(self, which: Iterable[int], halves: bool = False) -> tuple[Task, ...]:
-        """Return the task of each of the models ``which``; with ``halves``, one whose rows can be halved."""
-        kind: type[Part] = HalvedPart if halves else Part
+    def parts(self, indices: Iterable[int], halves: bool = False) -> tuple[Task, ...]:
+        """Return the weighted task of each model in ``indices``. With ``halves`` its rows can be split into halves."""
+        part_class: type[Part] = HalvedPart if halves else Part
         if isinstance(self.task, Smooth):
-            kind = SmoothHalvedPart if halves else SmoothPart
-        return tuple(kind(self, model) for model in which)
+            part_class = SmoothHalvedPart if halves else SmoothPart
+        return tuple(part_class(self, model) for model in indices)
 
 
 class Part(Task):
     """The task of one model: each row's loss is weighted with the model's share in it.
 
-    The objective is mean_i q_i l_i + l2/2 |.|^2, q_i in [0, 1] the model's share of row i, on training and on held-out
-    rows alike; the parts of all models sum to the task, except for the ridge.
+    The objective is mean_i q_i l_i + l2/2 |.|^2, where q_i in [0, 1] is the model's share of row i, on training and on
+    held-out rows alike; the parts of all models sum to the task, except for the ridge.
     """
 
     def __init__(self, division: Division, model: int) -> None:
@@ -51,7 +51,7 @@ class Part(Task):
 
     @property
     def dim(self) -> int:
-        """The task's."""
+        """The dimension of the whole task."""
         return self.division.task.dim
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
@@ -70,7 +70,7 @@ class Part(Task):
 
     @property
     def held_out_rows(self) -> int:
-        """Those of the whole task."""
+        """The number of held-out rows of the whole task."""
         return self.division.task.held_out_rows
 
     def held_out_losses(self, models: Mat) -> Mat:
@@ -84,7 +84,7 @@ class SmoothPart(Part, Smooth):
 
     @property
     def smoothness(self) -> float:
-        """That of the whole task, which is an upper bound."""
+        """The smoothness of the whole task, which is an upper bound on that of the part."""
         return cast(Smooth, self.division.task).smoothness
 
 

@@ -21,18 +21,18 @@ Linkage = Literal["complete", "single"]
 
 
 class State(NamedTuple):
-    """Model, trained model and links within the cluster."""
+    """The model, the trained model and the links within the cluster."""
 
     x: Vec
-    """(d,) after averaging in the cluster: the model"""
+    """(d,) The model, after averaging in the cluster."""
     psi: Vec
-    """(d,) after local training: sent"""
+    """(d,) The model after local training, which is sent."""
     update: Vec
-    """(d,) psi - x: sent as well"""
+    """(d,) The update psi - x, which is sent as well."""
     linked: Mask
-    """(k,) neighbours in the same cluster"""
+    """(k,) Whether each neighbour is in the same cluster."""
     sizes: Vec
-    """(2,) norm of the mean update in the cluster, over the updates received and the local one, and the largest norm"""
+    """(2,) The norm of the mean and the largest norm of the cluster's updates, the local one included."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,11 +42,12 @@ class ClusteredFL(GraphMethod):
     Problem: groups of ranks have tasks that one model can serve, and the groups are unknown.
     Update: psi_k = x_k after local epochs, as in 'fedavg-gossip'; D_k = psi_k - x_k; both are sent. Among the rank and
     its linked neighbours, |mean D| < tol1 and max |D| > tol2 mean that the common model has converged although it fits
-    some task badly. Then they are split in two by the cosines of their D, and the rank cuts its links to the other half
-    for good. x_k+ is the average of psi over the remaining links, computed by the screen.
-    On a complete graph all ranks of a cluster receive the same D and apply the same rule to the same numbers, so they
-    agree, bit for bit, as long as no message is lost; and each cluster takes its plain mean, as with a server: the
-    weight of a cut link goes to the others. On other graphs it goes to the local model, which keeps the cluster's mean.
+    some task badly. Then these ranks are split in two by the cosines of their D, and the rank cuts its links to the
+    other half for good. x_k+ is the average of psi over the remaining links, computed by the screen.
+    On a complete graph all ranks of a cluster receive the same D and apply the same rule to the same numbers, so their
+    results are bitwise equal, as long as no message is lost; and each cluster takes its plain mean, as with a server:
+    the weight of a cut link goes to the others. On other graphs it goes to the local model, which keeps the cluster's
+    mean.
     linkage=complete is the rule of published code; linkage=single minimises the largest similarity between the two
     groups, which is the optimum of the paper.
     tol1 and tol2 are lengths of updates, so they depend on the task, the step and the local steps; the defaults are
@@ -98,18 +99,18 @@ class ClusteredFL(GraphMethod):
 
 @dataclass(frozen=True, slots=True)
 class Clusters(Algorithm[State]):
-    """``ClusteredFL`` on a graph."""
+    """The algorithm of ``ClusteredFL`` on a given graph."""
 
     settings: ClusteredFL
     complete: bool
-    """whether every two ranks are neighbours"""
+    """Whether every two ranks are neighbours."""
 
     needs: ClassVar[Needs] = ClusteredFL.needs
     common_step: ClassVar[bool] = True
 
     @property
     def step_size(self) -> Schedule | None:
-        """The setting."""
+        """The step size of the ``settings``."""
         return self.settings.step_size
 
     def with_smoothness(self, smoothness: float) -> Clusters:
@@ -117,27 +118,27 @@ class Clusters(Algorithm[State]):
         return replace(self, settings=replace(self.settings, step_size=1 / smoothness))
 
     def exposure(self) -> str:
-        """False updates."""
+        """Return the warning that false updates are not screened."""
         return (
             "uses the updates of neighbours without a screen: a Byzantine rank can separate honest ranks, all of them "
             "in the worst case."
         )
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """(2, d): the trained model and its update."""
+        """Return (2, d), for the trained model and its update."""
         return 2, task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` in one cluster with all neighbours, and train."""
-        linked = np.ones(len(view.sources), np.bool_)
-        return self._train(State(x0, x0, x0, linked, np.zeros(2)), task, view, 0)
+        is_linked = np.ones(len(view.sources), np.bool_)
+        return self._train(State(x0, x0, x0, is_linked, np.zeros(2)), task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the trained model and its update."""
         return state.psi, state.update
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """The cluster, named by its lowest known rank, and the lengths that tol1 and tol2 are compared with."""
+        """Return the cluster, named by its lowest known rank, and the norms that tol1 and tol2 are compared with."""
         members = [view.rank, *np.array(view.sources)[state.linked].tolist()]
         return {"cluster": min(members), "mean_update": state.sizes[0], "largest_update": state.sizes[1]}
 
@@ -147,29 +148,31 @@ class Clusters(Algorithm[State]):
         return self._train(state._replace(x=self._average(state.linked, inbox, mix, view)), task, view, 1)
 
     def _split(self, state: State, inbox: Inbox, view: View) -> State:
-        present = np.flatnonzero(inbox.valid & state.linked)
-        # In order of ranks, which is the same for all members: they must round alike to agree.
-        local = int(np.searchsorted(np.array(view.sources)[present], view.rank))
-        updates = np.insert(inbox.messages[present, 1].astype(np.float64), local, state.update, axis=0)
-        sizes = np.array([np.linalg.norm(updates.mean(axis=0)), np.linalg.norm(updates, axis=1).max()])
-        state = state._replace(sizes=sizes)
-        if len(updates) < 2 or not (sizes[0] < self.settings.tol1 and sizes[1] > self.settings.tol2):
+        """Return the state with the norms of the updates, and without links to the other half if the cluster splits."""
+        valid_slots = np.flatnonzero(inbox.valid & state.linked)
+        # Sort the updates by rank. All members then have the same order and rounding errors, and so agree.
+        own_index = int(np.searchsorted(np.array(view.sources)[valid_slots], view.rank))
+        updates = np.insert(inbox.messages[valid_slots, 1].astype(np.float64), own_index, state.update, axis=0)
+        norms = np.array([np.linalg.norm(updates.mean(axis=0)), np.linalg.norm(updates, axis=1).max()])
+        state = state._replace(sizes=norms)
+        if len(updates) < 2 or not (norms[0] < self.settings.tol1 and norms[1] > self.settings.tol2):
             return state
-        side = bipartition(cosines(updates), self.settings.linkage == "complete")
-        linked = state.linked.copy()
-        linked[present[np.delete(side != side[local], local)]] = False
-        return state._replace(linked=linked)
+        is_in_first_group = bipartition(cosines(updates), self.settings.linkage == "complete")
+        is_linked = state.linked.copy()
+        is_linked[valid_slots[np.delete(is_in_first_group != is_in_first_group[own_index], own_index)]] = False
+        return state._replace(linked=is_linked)
 
-    def _average(self, linked: Mask, inbox: Inbox, mix: Mix, view: View) -> Vec:
-        """Average over the remaining links."""
-        if self.complete and not linked.all():
-            weights = np.concatenate(([True], linked)) * view.weights
-            mix.use(inbox.messages, inbox.valid & linked, (weights / weights.sum()).astype(weights.dtype))
+    def _average(self, is_linked: Mask, inbox: Inbox, mix: Mix, view: View) -> Vec:
+        """Return the screened average of the trained models over the remaining links."""
+        if self.complete and not is_linked.all():
+            weights = np.concatenate(([True], is_linked)) * view.weights
+            mix.use(inbox.messages, inbox.valid & is_linked, (weights / weights.sum()).astype(weights.dtype))
         else:
-            mix.reject(~linked)
+            mix.reject(~is_linked)
         return mix()
 
     def _train(self, state: State, task: Task, view: View, round_offset: int) -> State:
+        """Return the state with the model after local training, and with its update."""
         training = Training(self.settings.step_size, self.settings.epochs, self.settings.steps)
         psi = training.after(state.x, task, view, round_offset)
         return state._replace(psi=psi, update=psi - state.x)

@@ -22,13 +22,13 @@ class State(NamedTuple):
     """The components and their shares."""
 
     x: Vec
-    """(d,) sum_m pi_m theta_m, for reports; the rank predicts with the mixture and not with this model"""
+    """(d,) The mean sum_m pi_m theta_m, for reports. The rank predicts with the mixture and not with this model."""
     thetas: Mat
-    """(M, d) the components after combining: with ``pi`` they are the predictor"""
+    """(M, d) The components after combining. Together with ``pi`` they are the predictor."""
     psi: Mat
-    """(M, d) the components after the M step: sent"""
+    """(M, d) The components after the M step, which are sent."""
     pi: Vec
-    """(M,) the shares, which are never sent"""
+    """(M,) The shares of the components, which are never sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,9 +44,9 @@ class FedEM(Algorithm[State]):
     The screen computes the sums, component by component, so the method works with every screen; one that judges models
     or learns a model of its own weights each row with the component's responsibility q_i(m) at the current shares.
     Doubly stochastic weights keep the mean over ranks of each component. Without neighbours, with all rows and mu at
-    most 1 / L, the objective never rises. With components=1 it is 'diffusion', bit for bit where the step is one
-    gradient. On a complete graph with equal weights it is FedEM with a server that gives all ranks the same weight,
-    whatever their rows.
+    most 1 / L, the objective never rises. With components=1 it is 'diffusion', with bitwise equal results where the
+    step is one gradient. On a complete graph with equal weights it is FedEM with a server that gives all ranks the same
+    weight, whatever their rows.
 
     All ranks start a component at the same vector, drawn from the seed and the component's number: otherwise component
     1 of one rank is component 2 of another, and averages mix unlike models. Components start at different vectors:
@@ -59,8 +59,8 @@ class FedEM(Algorithm[State]):
     With ``learners`` = K the ranks K, K + 1 .. take no part in the training: they compute no gradient, forward what
     they combined, and fit their shares by E steps alone until convergence.
     With ``sparse`` smaller responsibilities count as 0 in gradients, and 'mlp' and 'torch' leave such rows out: where
-    rows clearly belong to one component or two, the M step computes each row as often and not M times. The E step uses
-    all rows, so a row can return.
+    rows clearly belong to one component or two, the M step computes each row once or twice and not M times. The E step
+    uses all rows, so a row can return.
 
     Differences from the paper: the first E and M steps happen before round 0, so that a round is one exchange and then
     these; new ranks fit their shares until convergence and not by a single step; ``one`` trains the component that it
@@ -108,7 +108,7 @@ class FedEM(Algorithm[State]):
 
     @property
     def needs(self) -> Needs:
-        """Rows with weights; with ``one`` fresh messages, since each round is for another component."""
+        """The need for weighted rows, and with ``one`` for fresh messages, since each round has its own component."""
         return Needs.WEIGHTED | Needs.FRESH if self.one else Needs.WEIGHTED
 
     @property
@@ -120,7 +120,7 @@ class FedEM(Algorithm[State]):
         return replace(self, halves=True)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """(M, d): the components; with ``one`` (1, d)."""
+        """Return (M, d) for all components, or (1, d) with ``one``."""
         return 1 if self.one else self.components, task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -136,8 +136,8 @@ class FedEM(Algorithm[State]):
         """Return the neighbours' components, averaged with this rank's shares."""
         if not self.one:
             return state.pi @ messages
-        sent = turn(self.components, view)
-        models: Mat = state.x + state.pi[sent] * (messages[:, 0] - state.thetas[sent])
+        component = turn(self.components, view)
+        models: Mat = state.x + state.pi[component] * (messages[:, 0] - state.thetas[component])
         return models
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -163,7 +163,7 @@ class FedEM(Algorithm[State]):
         return division.parts(self._current(view, 0), self.halves)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """The shares."""
+        """Return the shares of the components."""
         return {"mixture": state.pi}
 
     def _adapt(self, thetas: Mat, pi: Vec, task: Task, view: View, round_offset: int) -> State:
@@ -175,14 +175,14 @@ class FedEM(Algorithm[State]):
         q = responsibilities(losses, pi)
         pi = q.mean(axis=1).astype(thetas.dtype)
         mu = step_size(self.step_size, view.round + round_offset, task)
-        current = self._current(view, round_offset)
-        psi = trained(thetas, current, self._sparse(q), mu, self.epochs, task, view, round_offset)
+        active_components = self._current(view, round_offset)
+        psi = trained(thetas, active_components, self._sparse(q), mu, self.epochs, task, view, round_offset)
         return State(pi @ thetas, thetas, psi, pi)
 
     def _sparse(self, q: Mat) -> Mat:
-        """Return the responsibilities (M, m) for gradients."""
+        """Return the responsibilities ``q`` (M, m) for gradients, with those below ``sparse`` set to 0."""
         return np.where(q < self.sparse, 0, q) if self.sparse else q
 
     def _current(self, view: View, round_offset: int) -> Sequence[int]:
-        """Return the components of the round ``view.round + round_offset``."""
+        """Return the indices of the components that are sent in the round ``view.round + round_offset``."""
         return [turn(self.components, view, round_offset)] if self.one else range(self.components)

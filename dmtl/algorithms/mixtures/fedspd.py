@@ -23,11 +23,11 @@ class State(NamedTuple):
     """The models of all clusters, and their mean on this rank."""
 
     x: Vec
-    """(d,) the model: near sum_m s_m theta_m, and trained on the local rows"""
+    """(d,) The rank's model, which is near sum_m s_m theta_m and trained on the local rows."""
     psi: Mat
-    """(M, d) the models of all clusters, the drawn one after its steps: one of them is sent"""
+    """(M, d) The models of all clusters. That of the round's cluster has been trained, and is sent."""
     share: Vec
-    """(M,) s, the share of local rows in each cluster"""
+    """(M,) The share s of the local rows in each cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,10 +37,10 @@ class FedSPD(Algorithm[State]):
     Update of rank k in a round for cluster c: theta_c = sum_l a_kl psi_lc, and theta_m = psi_m for all others; row i
     belongs to z_i, the m with the least loss l_i(theta_m), the first of equal ones; s_m is the share of rows with
     z_i = m; for the cluster c' of the next round, psi_c' = theta_c' after steps of size mu on mean_i [z_i = c'] l_i and
-    the ridge. The merged model is the mean of parameters z = sum_m s_m theta_m. It alone can be worse than one model
-    for all ranks: the mean of two opposite models, or of clusters that hold one class each. So the rank's model is
-    trained on: x+ = x - mu grad f(x) + (z+ - x) / ``local_steps``. Its limit minimises f + |x - z|^2 / (2 mu
-    local_steps), near what as many steps from z reach.
+    the ridge. The merged model is the mean of parameters z = sum_m s_m theta_m. By itself z can be worse than one model
+    for all ranks, for example as the mean of two opposite models, or of clusters that hold one class each. So the
+    rank's model is trained on: x+ = x - mu grad f(x) + (z+ - x) / ``local_steps``. Its limit minimises
+    f + |x - z|^2 / (2 mu local_steps), which is near the result of as many steps from z.
     It differs from 'fedem' with ``one`` in two ways: a row belongs to one component only, and parameters are averaged
     in place of predictions, which gives a single model to store and to use. The screen computes the sum, so the method
     works with every screen, and one that judges models uses only the cluster's rows.
@@ -49,7 +49,7 @@ class FedSPD(Algorithm[State]):
     where in the paper each rank draws one and uses the messages of those that drew the same; the mean is over all rows
     and not over those of the cluster, which keeps mu = 1 / L safe and gives each row the same weight; all ranks start a
     cluster at the same vector, so that clusters have the same number everywhere and need no alignment between ranks;
-    the paper trains merged models by some steps at the end, which would have to be known.
+    the paper trains merged models by some steps after the last round, which would have to be known in advance.
     Message: psi_c, f = 1.
     Lin, Yagan and Joe-Wong, "FedSPD: a soft-clustering approach for personalized decentralized federated learning",
     UAI 2025.
@@ -91,8 +91,8 @@ class FedSPD(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the first model at ``x0`` and the others near it; train once."""
-        state, merged = self._adapt(starts(x0, self.components, self.spread, task, view), task, view, 0)
-        return state._replace(x=merged)
+        state, merged_model = self._adapt(starts(x0, self.components, self.spread, task, view), task, view, 0)
+        return state._replace(x=merged_model)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the model of this round's cluster."""
@@ -100,8 +100,8 @@ class FedSPD(Algorithm[State]):
 
     def _read_models(self, state: State, messages: Block, view: View) -> Mat:
         """Return the merged model, with each neighbour's model for this round's cluster."""
-        sent = turn(self.components, view)
-        models: Mat = state.share @ state.psi + state.share[sent] * (messages[:, 0] - state.psi[sent])
+        cluster = turn(self.components, view)
+        models: Mat = state.share @ state.psi + state.share[cluster] * (messages[:, 0] - state.psi[cluster])
         return models
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -110,26 +110,26 @@ class FedSPD(Algorithm[State]):
             return state._replace(x=self._train(state.x, task, view))
         thetas = state.psi.copy()
         thetas[turn(self.components, view)] = mix()
-        after, merged = self._adapt(thetas, task, view, 1)
+        next_state, merged_model = self._adapt(thetas, task, view, 1)
         if self.merge_from or not self.local_steps:
-            return after._replace(x=merged)
+            return next_state._replace(x=merged_model)
         x = self._train(state.x, task, view)
-        return after._replace(x=x + (merged - state.x) / x.dtype.type(self.local_steps))
+        return next_state._replace(x=x + (merged_model - state.x) / x.dtype.type(self.local_steps))
 
     def judging_tasks(self, state: State, task: Task, view: View) -> tuple[Task, ...]:
         """Return the task with the rows of this round's cluster."""
         return Division(task, state.psi, self._assign_rows).parts([turn(self.components, view)])
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """The shares."""
+        """Return the share of the local rows in each cluster."""
         return {"mixture": state.share}
 
     def _train(self, x: Vec, task: Task, view: View) -> Vec:
         """Return a model after the epochs of one round on all local rows."""
         mu = step_size(self.step_size, view.round + 1, task)
         ones = np.ones((1, cast(Weighted, task).training_rows))
-        after: Vec = trained(x[None], [0], ones, mu, self.epochs, task, view, 1)[0]
-        return after
+        trained_model: Vec = trained(x[None], [0], ones, mu, self.epochs, task, view, 1)[0]
+        return trained_model
 
     def _adapt(self, thetas: Mat, task: Task, view: View, round_offset: int) -> tuple[State, Vec]:
         """Return the state after training a cluster, still without the rank's model, and the merged model."""
@@ -141,6 +141,6 @@ class FedSPD(Algorithm[State]):
         return State(thetas[0], psi, share), share @ thetas
 
     def _assign_rows(self, losses: Mat) -> Mat:
-        """Assign each row to the model with the least loss: shares (M, m) of 0 and 1."""
+        """Return shares (M, m) of 0 and 1 that assign each row to the model with the least loss."""
         shares: Mat = np.equal.outer(np.arange(self.components), losses.argmin(axis=0)).astype(losses.dtype)
         return shares

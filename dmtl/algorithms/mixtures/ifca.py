@@ -20,11 +20,11 @@ class State(NamedTuple):
     """The models of all clusters, and the cluster of this rank."""
 
     x: Vec
-    """(d,) the model of this rank's cluster, after combining"""
+    """(d,) The model of this rank's cluster, after combining."""
     psi: Mat
-    """(M, d) the models of all clusters, that of this rank's cluster after its steps: sent"""
+    """(M, d) The models of all clusters, which are sent. That of this rank's cluster has been trained."""
     cluster: int
-    """this rank's cluster"""
+    """The index of this rank's cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class IFCA(Algorithm[State]):
     weights and one step a round it is the published method in its form that averages gradients, theta_m - mu / n times
     the sum of the gradients of the ranks that chose m. The other form, the mean of the models of those ranks alone, is
     left out: a rank whose neighbours chose otherwise would have nothing to average with, and the weights would vary.
-    With components=1 it is 'diffusion', bit for bit where the step is one gradient.
+    With components=1 it is 'diffusion', with bitwise equal results where the step is one gradient.
     A model that no rank chooses is never trained: the starts differ, and are the same on all ranks, as for 'fedem',
     which divides rows where this method divides ranks.
 
@@ -68,7 +68,7 @@ class IFCA(Algorithm[State]):
         check_mixture("ifca", self.components, self.step_size, self.epochs, self.spread)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """(M, d): the models of all clusters."""
+        """Return (M, d), for the models of all clusters."""
         return self.components, task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -88,10 +88,11 @@ class IFCA(Algorithm[State]):
         return self._adapt(np.array([mix(row) for row in range(self.components)]), task, view, 1)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """The cluster of this rank."""
+        """Return the cluster of this rank."""
         return {"cluster": state.cluster}
 
     def _adapt(self, thetas: Mat, task: Task, view: View, round_offset: int) -> State:
+        """Choose the model with the least mean training loss, and return the state after training that model."""
         losses = cast(Weighted, task).row_losses(thetas)
         cluster = int(losses.mean(axis=1).argmin())
         mu = step_size(self.step_size, view.round + round_offset, task)

@@ -19,9 +19,9 @@ from dmtl.core.types import Mat, Task, Vec, View
 __all__ = ["check_mixture", "fit_shares", "responsibilities", "starts", "trained", "turn"]
 
 _CLOSE = 1e-7
-"""largest change of converged shares"""
+"""The largest change in one E step with which shares count as converged."""
 _MOST = 500
-"""most E steps for them"""
+"""The largest number of E steps with which shares are fitted."""
 
 
 def check_mixture(name: str, components: int, step: Schedule | None, epochs: int, spread: float) -> None:
@@ -36,7 +36,7 @@ def check_mixture(name: str, components: int, step: Schedule | None, epochs: int
 
 
 def starts(x0: Vec, components: int, spread: float, task: Task, view: View) -> Mat:
-    """Return the initial models (components, d): different from each other, and the same on all ranks.
+    """Return the initial models (components, d), which differ from each other and are the same on all ranks.
 
     The first is ``x0``. The others are starts of the task from different random streams; if the task starts at zero
     they are ``x0`` plus N(0, spread^2 / d).
@@ -44,16 +44,16 @@ def starts(x0: Vec, components: int, spread: float, task: Task, view: View) -> M
     models = [x0]
     for component in range(1, components):
         rng = stream(view.seed, Purpose.START, NETWORK, component)
-        drawn = task.start(rng).astype(x0.dtype)
-        if not drawn.any():
-            drawn = x0 + (spread / math.sqrt(len(x0)) * rng.standard_normal(len(x0))).astype(x0.dtype)
-        models.append(drawn)
+        start = task.start(rng).astype(x0.dtype)
+        if not start.any():
+            start = x0 + (spread / math.sqrt(len(x0)) * rng.standard_normal(len(x0))).astype(x0.dtype)
+        models.append(start)
     return np.array(models)
 
 
 def responsibilities(losses: Mat, shares: Vec) -> Mat:
-    """Return q (k, m): q_i(j) = p_j exp(-losses[j, i]) / sum_l p_l exp(-losses[l, i]), p the ``shares`` (k,)."""
-    with np.errstate(divide="ignore"):  # the logarithm of a share of 0 is -inf: it stays 0
+    """Return q (k, m) with q_i(j) = p_j exp(-losses[j, i]) / sum_l p_l exp(-losses[l, i]), for ``shares`` p (k,)."""
+    with np.errstate(divide="ignore"):  # A share of 0 has the logarithm -inf, and stays 0.
         scores = np.log(shares)[:, None] - losses
     scores -= scores.max(axis=0)
     powers: Mat = np.exp(scores)
@@ -63,29 +63,29 @@ def responsibilities(losses: Mat, shares: Vec) -> Mat:
 
 def fit_shares(losses: Mat) -> Vec:
     """Return the maximum-likelihood shares (k,) for rows with these ``losses`` (k, m), by E steps from equal shares."""
-    likely = np.exp(losses.min(axis=0) - losses)
+    likelihoods = np.exp(losses.min(axis=0) - losses)
     shares = np.full(len(losses), 1 / len(losses))
     for _ in range(_MOST):
-        before, shares = shares, shares * (likely / (shares @ likely)).mean(axis=1)
-        if np.abs(shares - before).max() < _CLOSE:
+        previous_shares, shares = shares, shares * (likelihoods / (shares @ likelihoods)).mean(axis=1)
+        if np.abs(shares - previous_shares).max() < _CLOSE:
             break
     return shares
 
 
 def trained(
-    models: Mat, which: Sequence[int], weights: Mat, mu: float, epochs: int, task: Task, view: View, round_offset: int
+    models: Mat, indices: Sequence[int], weights: Mat, mu: float, epochs: int, task: Task, view: View, round_offset: int
 ) -> Mat:
-    """Return ``models`` (k, d), those in ``which`` after local epochs on the rows' losses times ``weights`` (k, m).
+    """Return the ``models`` (k, d) after training those in ``indices`` on the rows' losses times ``weights`` (k, m).
 
     One generator draws the batches of all models in turn; ``round_offset`` is 0 before round 0 and 1 in a round.
     """
-    after, rng = models.copy(), view.batch(round_offset)
+    trained_models, rng = models.copy(), view.batch(round_offset)
     steps = epochs * task.batches
     if mu:
-        for row in which:
+        for row in indices:
             shares = weights[row].astype(models.dtype)
-            after[row] = descent(partial(_weigh_gradient, task, shares), models[row], rng, mu, steps)
-    return after
+            trained_models[row] = descent(partial(_weigh_gradient, task, shares), models[row], rng, mu, steps)
+    return trained_models
 
 
 def _weigh_gradient(task: Task, weights: Vec, w: Vec, rng: np.random.Generator | None) -> Vec:

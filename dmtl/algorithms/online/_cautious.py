@@ -1,4 +1,7 @@
-"""Steps that are shortened where they would raise the loss: safe on features of any scale, one row at a time too."""
+"""Gradient steps that are shortened where they would raise the loss, which makes them safe for features of any scale.
+
+This also holds for steps on a single row.
+"""
 
 from __future__ import annotations
 
@@ -11,24 +14,28 @@ __all__ = ["share"]
 
 _TRIES = 50
 _LEAST = 1e-12
-"""smallest factor by which one try shortens a step"""
+"""The smallest factor by which one try multiplies the length of a step."""
 
 
 def share(schedule: Schedule, x: Vec, g: Vec, direction: Vec, task: Task, view: View, round_offset: int = 0) -> float:
-    """Return by how much to shorten the step -eta ``direction`` (d,) from ``x``, a factor of at most 1.
+    """Return the factor, at most 1, that keeps the step -eta ``direction`` (d,) from ``x`` from raising the loss.
 
     It is 1 unless the schedule is a limit, as in '<=0.1'. ``g`` (d,) is the gradient at ``x`` on the rows of the round,
-    the same as those on which losses are compared. The next try is the minimiser of the parabola through what is known,
-    which is exact for least squares.
+    the same as those on which losses are compared. The next try is the minimiser of the parabola with the two known
+    losses and the slope at ``x``, which is exact for least squares.
     """
     if not is_limit(schedule):
         return 1.0
     eta, slope, factor = rate(schedule, view.round + round_offset), float(g @ direction), 1.0
     for _ in range(_TRIES):
-        before, after = task.losses(np.stack((x, x - eta * factor * direction)), view.batch(round_offset)).tolist()
+        old_loss, new_loss = task.losses(np.stack((x, x - eta * factor * direction)), view.batch(round_offset)).tolist()
         # Within rounding the step is as good as any.
-        if after - before <= 8 * float(np.finfo(x.dtype).eps) * abs(before):
+        if new_loss - old_loss <= 8 * float(np.finfo(x.dtype).eps) * abs(old_loss):
             break
-        fall = eta * factor * slope
-        factor *= max(fall / (2 * (after - before + fall)), _LEAST) if np.isfinite(after) else _LEAST
+        expected_decrease = eta * factor * slope
+        factor *= (
+            max(expected_decrease / (2 * (new_loss - old_loss + expected_decrease)), _LEAST)
+            if np.isfinite(new_loss)
+            else _LEAST
+        )
     return factor

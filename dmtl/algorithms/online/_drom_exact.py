@@ -18,43 +18,43 @@ __all__ = ["Exact", "State"]
 
 
 class State(NamedTuple):
-    """Model, dual variable, this rank's part of the relation, and the sum in progress."""
+    """The model, the dual variable, this rank's part of the relation, and the sum in progress."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     start: Vec
-    """(d,) the initial model"""
+    """(d,) The initial model."""
     a: Vec
-    """(d,) a_i: the sum of all gradients"""
+    """(d,) The dual variable a_i, which is the sum of this rank's gradients."""
     relation: Relation
     v: float
-    """this rank's entry of the direction, before normalisation"""
+    """This rank's entry of the leading direction, before normalisation."""
     local: Vec
-    """this rank's terms at the start of the sum"""
+    """This rank's terms at the start of the sum."""
     mean: Averaging
-    """their average in progress"""
+    """The average of all ranks' terms, which is in progress."""
     idle: bool
-    """whether no sum is in progress"""
+    """Whether no sum is in progress."""
     powers: int
-    """power steps since the last step of the relation"""
+    """The number of power steps since the last step of the relation."""
     energy: float = 0.0
-    """the sum of the squared norms of all gradients"""
+    """The sum of the squared norms of this rank's gradients."""
 
 
 @dataclass(frozen=True, slots=True)
 class Exact(WithSums):
-    """'drom' with exact averages: one power step after each, in as many rounds as an average takes."""
+    """The form of 'drom' with exact averages. Each average takes one or more rounds, and a power step follows it."""
 
     @property
     def needs(self) -> Needs:
-        """Those of exact averages and of the loss."""
+        """The requirements of exact averages and of the loss."""
         return Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.STATIC | self.learner.needs
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with unrelated tasks."""
-        nothing = np.zeros(self.message_shape(task)[1], x0.dtype)
+        zero_terms = np.zeros(self.message_shape(task)[1], x0.dtype)
         relation = Relation.identity(x0, self.history)
-        return State(x0, x0, np.zeros_like(x0), relation, 0.0, nothing, Averaging(nothing), True, 0)
+        return State(x0, x0, np.zeros_like(x0), relation, 0.0, zero_terms, Averaging(zero_terms), True, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the state of the average."""
@@ -75,15 +75,16 @@ class Exact(WithSums):
         if not state.idle or (view.round + 1) % self.period:
             return state
         v = state.v or float(state.a @ common_vector(state.a, view))
-        local = self.terms(state, v)
-        return state._replace(v=v, local=local, mean=Averaging(local), idle=False)
+        local_terms = self.terms(state, v)
+        return state._replace(v=v, local=local_terms, mean=Averaging(local_terms), idle=False)
 
     def _power_step(self, state: State, total: Vec) -> State:
-        # The average rounds, so the sum of squares may be below the local one.
-        square = max(float(total[-1]), state.v * state.v)
-        if square <= 0:  # no gradients yet, or the direction has vanished
+        """Return the state after a step of the power iteration, given the complete sums ``total`` over all ranks."""
+        # The average has rounding errors, so the sum of squares may be below the local one.
+        squared_length = max(float(total[-1]), state.v * state.v)
+        if squared_length <= 0:  # There are no gradients yet, or the direction has vanished.
             return state._replace(idle=True, v=0.0)
-        length = sqrt(square)
-        relation, powers = self.related(state, total, state.local, state.v, length)
+        length = sqrt(squared_length)
+        relation, power_count = self.related(state, total, state.local, state.v, length)
         v = float(state.a @ total[: len(state.a)]) / length
-        return state._replace(idle=True, v=v, powers=powers, relation=relation)
+        return state._replace(idle=True, v=v, powers=power_count, relation=relation)

@@ -17,53 +17,53 @@ from dmtl.core.types import Inbox, Needs, Task, Vec, View
 __all__ = ["Gossip", "State"]
 
 _LEAST, _MOST = 0.25, 4.0
-"""bounds on the estimated squared norm of a direction that should have norm 1"""
+"""The bounds on the estimated squared norm of a direction that should have norm 1."""
 
 
 class State(NamedTuple):
-    """Model, dual variable, this rank's part of the relation, and the tracked sum."""
+    """The model, the dual variable, this rank's part of the relation, and the tracked sum."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     start: Vec
-    """(d,) the initial model"""
+    """(d,) The initial model."""
     a: Vec
-    """(d,) a_i: the sum of all gradients"""
+    """(d,) The dual variable a_i, which is the sum of this rank's gradients."""
     relation: Relation
     v: float
-    """this rank's entry of the direction, whose norm over all ranks is about 1"""
+    """This rank's entry of the leading direction, whose norm over all ranks is about 1."""
     tracking: Tracking
-    """the estimate of the averages of all ranks' terms"""
+    """The estimate of the averages of all ranks' terms."""
     rounds: int
-    """rounds of gossip since the direction changed"""
+    """The number of rounds of gossip since the direction changed."""
     powers: int
-    """power steps since the last step of the relation"""
+    """The number of power steps since the last step of the relation."""
     energy: float = 0.0
-    """the sum of the squared norms of all gradients"""
+    """The sum of the squared norms of this rank's gradients."""
 
 
 @dataclass(frozen=True, slots=True)
 class Gossip(WithSums):
-    """'drom' with dynamic average consensus: a power step after every ``rounds`` rounds of gossip, without a check.
+    """The form of 'drom' with dynamic average consensus, which takes a power step after every ``rounds`` rounds.
 
-    With s = (P, q) the estimates, N = n q and A v = n P: the relation moves towards v / sqrt(N), and the next direction
-    is v_i = a_i'(A v) sqrt(N) / |A v|^2, which has norm 1 where the direction is constant. So N is about 1, but far off
-    after too few rounds of gossip. Therefore N is clipped to [1/4, 4] and v_i to [-1, 1]; without that one round on a
-    ring of 24 diverges.
+    The accuracy of the averages is not checked. Let s = (P, q) be their estimates, N = n q and A v = n P. The relation
+    moves towards v / sqrt(N), and the next direction is v_i = a_i'(A v) sqrt(N) / |A v|^2, which has norm 1 where the
+    direction is constant. So N is about 1, but far off after too few rounds of gossip. Therefore N is clipped to [1/4,
+    4] and v_i to [-1, 1]; without the clipping, ``rounds=1`` diverges on a ring of 24 ranks.
     """
 
     rounds: int = 4
 
     @property
     def needs(self) -> Needs:
-        """Those of tracked sums and of the loss."""
+        """The requirements of tracked sums and of the loss."""
         return Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.DOUBLY_STOCHASTIC | self.learner.needs
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with unrelated tasks."""
-        nothing = np.zeros(self.message_shape(task)[1], x0.dtype)
+        zero_terms = np.zeros(self.message_shape(task)[1], x0.dtype)
         relation = Relation.identity(x0, self.history)
-        return State(x0, x0, np.zeros_like(x0), relation, 0.0, Tracking.start(nothing), 0, 0)
+        return State(x0, x0, np.zeros_like(x0), relation, 0.0, Tracking.start(zero_terms), 0, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the estimate."""
@@ -71,11 +71,11 @@ class Gossip(WithSums):
 
     def receive(self, state: State, inbox: Inbox, view: View) -> State:
         """Make one round of gossip, and a power step if it is due."""
-        before = state.tracking
-        tracking = before.updated(inbox.messages[:, 0], inbox.valid, view.weights[1:], before.q)
+        previous_tracking = state.tracking
+        tracking = previous_tracking.updated(inbox.messages[:, 0], inbox.valid, view.weights[1:], previous_tracking.q)
         state = state._replace(tracking=tracking, rounds=state.rounds + 1)
-        due = state.rounds >= self.rounds and (view.round + 1) % self.period == 0
-        return self._power_step(state, tracking.s * self.info.ranks) if due else state
+        is_due = state.rounds >= self.rounds and (view.round + 1) % self.period == 0
+        return self._power_step(state, tracking.s * self.info.ranks) if is_due else state
 
     def contribute(self, state: State, view: View) -> State:
         """Update this rank's term in the tracked sum."""
@@ -85,18 +85,19 @@ class Gossip(WithSums):
         return state._replace(v=v, tracking=tracking)
 
     def _power_step(self, state: State, total: Vec) -> State:
+        """Return the state after a step of the power iteration, given the estimated sums ``total`` over all ranks."""
         state = state._replace(rounds=0)
         product = total[: len(state.a)]
-        square = min(max(float(total[-1]), _LEAST), _MOST)
-        image = float(product @ product)
-        if not image > 0:
+        squared_length = min(max(float(total[-1]), _LEAST), _MOST)
+        squared_product_norm = float(product @ product)
+        if not squared_product_norm > 0:
             return state._replace(v=0.0)
-        length = sqrt(square)
-        relation, powers = self.related(state, total, state.tracking.q, state.v, length)
-        v = min(max(float(state.a @ product) * length / image, -1.0), 1.0)
-        return state._replace(v=v, powers=powers, relation=relation)
+        length = sqrt(squared_length)
+        relation, power_count = self.related(state, total, state.tracking.q, state.v, length)
+        v = min(max(float(state.a @ product) * length / squared_product_norm, -1.0), 1.0)
+        return state._replace(v=v, powers=power_count, relation=relation)
 
     def _first_entry(self, a: Vec, view: View) -> float:
-        """Return the component of a_i along a common random direction, relative to its length."""
+        """Return this rank's first entry of the direction: a_i along a common random vector, over |a_i| sqrt(n)."""
         length = float(np.linalg.norm(a)) * sqrt(self.info.ranks)
         return float(a @ common_vector(a, view)) / length if length > 0 else 0.0

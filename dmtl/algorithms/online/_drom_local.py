@@ -18,31 +18,31 @@ __all__ = ["Near", "State"]
 
 
 class State(NamedTuple):
-    """Model, dual variables of the neighbourhood, and the relation among them."""
+    """The model, the dual variables of the neighbourhood, and the relation among its tasks."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     start: Vec
-    """(d,) the initial model"""
+    """(d,) The initial model."""
     a: Vec
-    """(d,) a_i: the sum of all gradients"""
+    """(d,) The dual variable a_i, which is the sum of this rank's gradients."""
     sent: Vec
-    """(d,) a_i in the last message"""
+    """(d,) The value of a_i in the last message."""
     received: Mat
-    """(k, d) the last a_j of each neighbour"""
+    """(k, d) The last a_j of each neighbour."""
     omega: Mat
-    """(1 + k, 1 + k) the relation, this rank first, times 1 + k"""
+    """(1 + k, 1 + k) The relation matrix times 1 + k, with this rank first."""
     v: Vec
-    """(1 + k,) the leading direction"""
+    """(1 + k,) The leading direction."""
     steps: int
-    """steps of the relation"""
+    """The number of Frank-Wolfe steps that the relation has taken."""
     energy: float = 0.0
-    """the sum of the squared norms of all gradients"""
+    """The sum of the squared norms of this rank's gradients."""
 
 
 @dataclass(frozen=True, slots=True)
 class Near(Algorithm[State]):
-    """'drom' with a separate relation on each rank, of itself and its neighbours."""
+    """The form of 'drom' in which each rank learns a separate relation among itself and its neighbours."""
 
     learner: DualAveraging
     power: int = 1
@@ -54,18 +54,18 @@ class Near(Algorithm[State]):
 
     @property
     def needs(self) -> Needs:
-        """Those of messages used one by one, and of the loss."""
+        """The requirements of messages that are used one by one, and of the loss."""
         return Needs.UNDIRECTED | Needs.EDGEWISE | Needs.UNSCREENED | self.learner.needs
 
     def exposure(self) -> str:
-        """Without a clip any a_j is used in full."""
+        """Return a warning unless there is a clip, without which an a_j of any size is used in full."""
         return "" if self.clip is not None else "uses messages of any size. Give it a clip, drom:sums=local,clip=1."
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with unrelated tasks."""
-        k, none = len(view.sources), np.zeros_like(x0)
-        eye = np.eye(1 + k, dtype=x0.dtype)
-        return State(x0, x0, none, none, np.zeros((k, len(x0)), x0.dtype), eye, np.zeros(1 + k, x0.dtype), 0)
+        k, zeros = len(view.sources), np.zeros_like(x0)
+        identity = np.eye(1 + k, dtype=x0.dtype)
+        return State(x0, x0, zeros, zeros, np.zeros((k, len(x0)), x0.dtype), identity, np.zeros(1 + k, x0.dtype), 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send a_i as of its last update."""
@@ -78,13 +78,13 @@ class Near(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Update the relation, learn from this round's rows, and update the message if it is due."""
-        received = np.where(inbox.valid[:, None], inbox.messages[:, 0], state.received)
-        state = self._relate(state._replace(received=received), view)
-        learned: State = self.learner.learn(state, partial(self._pull, state), task, view)
-        return learned._replace(sent=learned.a) if self._due(learned, view) else learned
+        neighbour_duals = np.where(inbox.valid[:, None], inbox.messages[:, 0], state.received)
+        state = self._relate(state._replace(received=neighbour_duals), view)
+        next_state: State = self.learner.learn(state, partial(self._pull, state), task, view)
+        return next_state._replace(sent=next_state.a) if self._due(next_state, view) else next_state
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """The relation to each neighbour, |Om_ji| / sqrt(Om_ii Om_jj), as trust."""
+        """Return the relation to each neighbour, |Om_ji| / sqrt(Om_ii Om_jj), as trust, and the rank's own weight."""
         diagonal = np.sqrt(np.maximum(np.diag(state.omega), np.finfo(state.omega.dtype).tiny))
         trust = np.abs(state.omega[0, 1:]) / (diagonal[0] * diagonal[1:])
         return {"trust": np.minimum(trust, 1.0), "own_weight": float(state.omega[0, 0]) / len(diagonal)}
@@ -93,33 +93,34 @@ class Near(Algorithm[State]):
         """Return whether to update the message: in every ``period``-th round, or if a_i has moved too far."""
         if (view.round + 1) % self.period == 0:
             return True
-        moved = float(np.linalg.norm(state.a - state.sent))
-        return self.threshold is not None and moved > self.threshold * float(np.linalg.norm(state.sent))
+        distance = float(np.linalg.norm(state.a - state.sent))
+        return self.threshold is not None and distance > self.threshold * float(np.linalg.norm(state.sent))
 
     def _duals(self, state: State, a: Vec) -> Mat:
-        """Return ``a`` and the neighbours' a_j (1 + k, d), clipped to the length ``clip`` |a|."""
+        """Return the rows (1 + k, d) of ``a`` and the neighbours' a_j, which are clipped to the length ``clip`` |a|."""
         if self.clip is None:
             return np.concatenate((a[None], state.received))
-        most = self.clip * float(np.linalg.norm(a))
-        return np.stack([a, *(into_ball(other, most) for other in state.received)])
+        max_length = self.clip * float(np.linalg.norm(a))
+        return np.stack([a, *(into_ball(dual, max_length) for dual in state.received)])
 
     def _pull(self, state: State, a: Vec) -> Vec:
-        """Return (1 + k) sum_j Om_ji a_j (d,)."""
-        pull: Vec = state.omega[0] @ self._duals(state, a)
-        return pull
+        """Return the dual variables mixed by the relation, (1 + k) sum_j Om_ji a_j (d,)."""
+        mixed_dual: Vec = state.omega[0] @ self._duals(state, a)
+        return mixed_dual
 
     def _relate(self, state: State, view: View) -> State:
         """Take the power steps and one Frank-Wolfe step of the relation."""
-        rows, v = self._duals(state, state.a), state.v
+        duals, v = self._duals(state, state.a), state.v
         for _ in range(self.power):
-            image = v @ rows if v.any() else common_vector(state.a, view)
-            v = rows @ image
-            size = np.linalg.norm(v)
-            if not size > 0:
+            image = v @ duals if v.any() else common_vector(state.a, view)
+            v = duals @ image
+            norm = np.linalg.norm(v)
+            if not norm > 0:
                 return state._replace(v=np.zeros_like(v))
-            v = v / size
-        # Messages hold no energy, so a rank takes its neighbours' gradients to be as noisy as its own.
-        if not self.learner.exceeds_noise(v @ rows, len(v) * state.energy, len(v)):
+            v = v / norm
+        # Messages do not hold the squared norms of gradients, so a rank takes its neighbours' gradients to be as noisy
+        # as its own.
+        if not self.learner.exceeds_noise(v @ duals, len(v) * state.energy, len(v)):
             return state._replace(v=v)
         g = self.learner.relation_step(state.steps)
         omega = (1 - g) * state.omega + g * len(v) * np.multiply.outer(v, v)

@@ -21,11 +21,11 @@ __all__ = ["WithSums"]
 
 @dataclass(frozen=True, slots=True)
 class WithSums(Serving[Any]):
-    """'drom' with power steps on sums over all ranks, of a_j v_j and v_j^2, v the direction.
+    """The base of the forms of 'drom' whose power steps sum a_j v_j and v_j^2 over all ranks, for the direction v.
 
-    A subclass computes the sums. Its state has x (d,) the model, start (d,) its initial value, a (d,) the sum of all
-    gradients, energy the sum of their squares, relation, and powers, the number of power steps since the last step
-    of the relation.
+    A subclass computes the sums. Its state has the model ``x`` (d,), the initial model ``start`` (d,), the sum of the
+    rank's gradients ``a`` (d,), the sum of their squared norms ``energy``, the ``relation``, and the number ``powers``
+    of power steps since the last step of the relation.
     """
 
     learner: DualAveraging
@@ -47,14 +47,14 @@ class WithSums(Serving[Any]):
 
     @abstractmethod
     def contribute(self, state: Any, view: View) -> Any:
-        """Add what this rank has learned to the next sum."""
+        """Add this rank's current terms to the next sum."""
 
     def exposure(self) -> str:
-        """Sums are not screened."""
+        """Return the warning that sums are not screened."""
         return "has no defence: a malicious message is in every sum."
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """(1, d + 2): a sum of vectors, and two of numbers; one without the test against noise."""
+        """Return (1, d + 2) for a sum of vectors and two of numbers, or (1, d + 1) without the test against noise."""
         return 1, task.dim + 1 + bool(self.learner.significance)
 
     def terms(self, state: Any, v: float) -> Vec:
@@ -75,14 +75,15 @@ class WithSums(Serving[Any]):
         return self.contribute(self.receive(state, inbox, view), view)
 
     def metrics(self, state: Any, view: View) -> Mapping[str, Any]:
-        """The share of the relation that is learned, and this task's weight in it."""
+        """Return the share of the relation that is learned, and this task's weight in the relation."""
         return {"learnt": 1 - state.relation.base, "own_weight": state.relation.diagonal / self.info.ranks}
 
-    def related(self, state: Any, total: Vec, local: Vec, entry: float, length: float) -> tuple[Relation, int]:
+    def related(self, state: Any, total: Vec, local_terms: Vec, entry: float, length: float) -> tuple[Relation, int]:
         """Count a power step, and return the relation after it and the new count.
 
-        Every ``power``-th one is a step of the relation towards the direction, unless that is noise. ``total`` and
-        ``local`` are the sums and this rank's ``terms``, ``entry`` its entry of the direction, of norm ``length``.
+        Every ``power``-th one is a step of the relation towards the direction, unless the direction is noise. ``total``
+        holds the sums over all ranks, and ``local_terms`` this rank's part of them. ``entry`` is this rank's entry of
+        the direction, whose norm is ``length``.
         """
         relation: Relation = state.relation
         if state.powers + 1 < self.power:
@@ -90,6 +91,6 @@ class WithSums(Serving[Any]):
         d = len(state.a)
         if not self.learner.exceeds_noise(total[:d] / length, float(total[d]), self.info.ranks):
             return relation, 0
-        rest = (total[:d] - local[:d]) / length
+        other_ranks_sum = (total[:d] - local_terms[:d]) / length
         g = self.learner.relation_step(relation.steps)
-        return relation.after_step(g, entry / length, rest, self.info.ranks), 0
+        return relation.after_step(g, entry / length, other_ranks_sum, self.info.ranks), 0

@@ -17,12 +17,15 @@ from dmtl.core.types import Needs, Task, Vec, View
 __all__ = ["DualAveraging", "common_vector"]
 
 _SHIFT = 1e-8
-"""added to losses where p < 1, since the slope at 0 is infinite"""
+"""The amount that is added to losses where p < 1, since the slope at 0 is infinite."""
 
 
 @dataclass(frozen=True, slots=True)
 class DualAveraging:
-    """w = x0 - eta_t pull(a), a+ = a + gradient at w: settings and functions, without a state."""
+    """The stateless update of dual averaging: w = x0 - eta_t pull(a), and then a+ = a + the gradient at w.
+
+    Here a is the sum of the gradients, and pull mixes it with the sums of related tasks.
+    """
 
     step_size: Schedule
     p: float
@@ -32,38 +35,39 @@ class DualAveraging:
 
     @property
     def reweighs(self) -> bool:
-        """Whether rows have weights."""
+        """Whether the power or the cap of the loss gives the rows different weights."""
         return self.p != 1 or self.cap is not None
 
     @property
     def needs(self) -> Needs:
-        """A task that weights its rows, if they have weights."""
+        """The requirement of a task that can reweight its rows, if the rows have weights."""
         return Needs.REWEIGHTING if self.reweighs else Needs.NOTHING
 
     def gradient(self, w: Vec, task: Task, view: View) -> Vec:
-        """Return the gradient (d,) of phi(h) = min(h^p, cap), averaged over the rows."""
+        """Return the gradient (d,) of phi(h) = min(h^p, cap) for the row losses h, averaged over the rows."""
         if not self.reweighs:
             return task.grad(w, view.batch())
         return cast(Reweighting, task).reweighted_grad(w, self.slopes, view.batch())
 
     def learn(self, state: Any, pull: Callable[[Vec], Vec], task: Task, view: View) -> Any:
-        """Return a state with the next x, a and energy, after this round's rows; ``pull`` maps dual variables."""
+        """Return the state with x, a and energy after this round's rows. ``pull`` mixes a with related tasks' sums."""
         gradient = self.gradient(self.model(state.start, pull(state.a), view.round), task, view)
         a = state.a + gradient
         energy = state.energy + number(gradient @ gradient)
         return state._replace(x=self.model(state.start, pull(a), view.round + 1), a=a, energy=energy)
 
-    def exceeds_noise(self, image: Vec, energy: float, tasks: int) -> bool:
+    def exceeds_noise(self, image: Vec, energy: float, task_count: int) -> bool:
         """Return whether ``image`` (d,) = A v, for a unit vector v, is longer than noise alone would make it.
 
-        ``energy`` is the sum of the squares of all gradients in A (d, tasks). If these are independent noise, A has
-        entries of variance s^2 = energy / (d tasks), and its largest singular value is about s (sqrt d + sqrt tasks).
+        ``energy`` is the sum of the squares of all gradients in A (d, n), for n = ``task_count``. If these are
+        independent noise, A has entries of variance s^2 = energy / (d n), and its largest singular value is about s
+        (sqrt d + sqrt n).
         """
-        edge = energy * (tasks**-0.5 + len(image) ** -0.5) ** 2
-        return not self.significance or bool(number(image @ image) > self.significance * edge)
+        noise_level = energy * (task_count**-0.5 + len(image) ** -0.5) ** 2
+        return not self.significance or bool(number(image @ image) > self.significance * noise_level)
 
     def slopes(self, losses: Vec) -> Vec:
-        """Return phi'(h): p h^(p-1) up to the cap, 0 beyond."""
+        """Return the weights phi'(h) of rows with the ``losses`` h, which are p h^(p-1) up to the cap and 0 beyond."""
         shift = losses.dtype.type(_SHIFT if self.p < 1 else 0)
         slopes: Vec = self.p * (losses + shift) ** (self.p - 1)
         return slopes if self.cap is None else np.where(losses**self.p <= self.cap, slopes, losses.dtype.type(0))
@@ -73,11 +77,11 @@ class DualAveraging:
         return start - rate(self.step_size, round) * pull
 
     def relation_step(self, steps: int) -> float:
-        """Return the next Frank-Wolfe step of the relation, after ``steps`` of them."""
+        """Return the size of the next Frank-Wolfe step of the relation, after ``steps`` of them."""
         return 2 / (steps + 3) if isinstance(self.g, str) else self.g
 
 
 def common_vector(x: Vec, view: View) -> Vec:
     """Return a random vector (d,) of the type of ``x``, the same on all ranks."""
-    drawn: Vec = stream(view.seed, Purpose.INIT).standard_normal(len(x)).astype(x.dtype)
-    return drawn
+    vector: Vec = stream(view.seed, Purpose.INIT).standard_normal(len(x)).astype(x.dtype)
+    return vector

@@ -1,4 +1,4 @@
-"""What a rank remembers of its neighbours: the losses of their models on local data, and how far these models move."""
+"""A rank's running averages for its neighbours: the losses of their models on local data, and how far these move."""
 
 from __future__ import annotations
 
@@ -12,40 +12,40 @@ from dmtl.core.types import Mask, Mat, Vec, View
 __all__ = ["Memory", "Reputation", "inverse", "squares", "without_worst"]
 
 _WORST = 1e300
-"""stands for a loss that is infinite or NaN, so that averages remain numbers"""
+"""The value that stands for a loss that is infinite or NaN, so that averages remain finite."""
 _TINY = 1e-300
 
 
 class Memory(NamedTuple):
-    """How figures accumulate: at first as means over all messages, later with the share gamma of the newest one."""
+    """The rule for running averages: at first means over all messages, later the newest one has the share gamma."""
 
     gamma: float
     restart: int
-    """figures start again after that many messages, which forgets those sent before models were fitted"""
+    """The averages start again after this many messages, to forget those that were sent before models were fitted."""
     started: bool
-    """whether losses and distances start from a given value instead, and give each message the share gamma"""
+    """Whether losses and distances instead start from a given value, and give each message the share gamma."""
 
 
 class Reputation(NamedTuple):
-    """Accumulated figures: those of the local model first, then the neighbours', in ascending order.
+    """The running averages of a rank: first those of its local model, then the neighbours' in ascending order.
 
-    The figures of a neighbour stay the same while it sends nothing.
+    The averages of a neighbour stay the same while it sends nothing.
     """
 
     losses: Vec
-    """(1 + k,) float64, A_l"""
+    """(1 + k,) The average losses A_l, as float64."""
     distances: Vec
-    """(1 + k,) float64, squared distances to the local model of the round before"""
+    """(1 + k,) The average squared distances to the local model of the round before, as float64."""
     centres: Mat
-    """(k, d) the mean of each neighbour's models"""
+    """(k, d) The mean of each neighbour's models."""
     spread: Vec
-    """(k,) float64, squared distances of its models to that mean"""
+    """(k,) The average squared distance of each neighbour's models to their mean, as float64."""
     scored: NDArray[np.int64]
-    """(1 + k,) number of messages in these figures"""
+    """(1 + k,) The number of messages that have entered the averages."""
 
     @classmethod
     def blank(cls, view: View, d: int, dtype: DTypeLike, start: float) -> Reputation:
-        """Return the figures before the first message."""
+        """Return the averages before the first message, with losses and distances at the value ``start``."""
         k = len(view.sources)
         return cls(
             np.full(1 + k, start),
@@ -55,49 +55,52 @@ class Reputation(NamedTuple):
             np.zeros(1 + k, np.int64),
         )
 
-    def moves(self, here: NDArray[np.intp], models: Mat) -> Vec:
+    def moves(self, entries: NDArray[np.intp], models: Mat) -> Vec:
         """Return the squared distances (m - 1,) of the neighbours' new models to the means of their earlier ones."""
-        return squares(models[1:] - self.centres[here[1:] - 1])
+        return squares(models[1:] - self.centres[entries[1:] - 1])
 
-    def after(self, here: NDArray[np.intp], models: Mat, losses: Vec, distances: Vec, memory: Memory) -> Reputation:
-        """Return the figures after this round's ``models`` (m, d) of the entries ``here`` (m,), the local one first."""
-        scored, near = self.scored.copy(), here[1:] - 1
-        scored[here] += 1
-        age = scored[here] - np.where(scored[here] > memory.restart, memory.restart, 0)
+    def after(self, entries: NDArray[np.intp], models: Mat, losses: Vec, distances: Vec, memory: Memory) -> Reputation:
+        """Return the averages after this round's ``models`` (m, d) of the ``entries`` (m,), the local one first."""
+        message_counts, neighbours = self.scored.copy(), entries[1:] - 1
+        message_counts[entries] += 1
+        age = message_counts[entries] - np.where(message_counts[entries] > memory.restart, memory.restart, 0)
         share = np.maximum(memory.gamma, 1 / age)
-        begun = memory.gamma if memory.started else share
+        loss_share = memory.gamma if memory.started else share
         return Reputation(
-            _blend(self.losses, here, begun, np.minimum(losses, _WORST)),
-            _blend(self.distances, here, begun, distances),
-            _blend(self.centres, near, share[1:, None].astype(models.dtype), models[1:]),
-            _blend(self.spread, near, share[1:], np.where(age[1:] == 1, 0.0, self.moves(here, models))),
-            scored,
+            _blend(self.losses, entries, loss_share, np.minimum(losses, _WORST)),
+            _blend(self.distances, entries, loss_share, distances),
+            _blend(self.centres, neighbours, share[1:, None].astype(models.dtype), models[1:]),
+            _blend(self.spread, neighbours, share[1:], np.where(age[1:] == 1, 0.0, self.moves(entries, models))),
+            message_counts,
         )
 
 
-def _blend(old: Mat, here: NDArray[np.intp], share: Vec | float, new: Mat) -> Mat:
-    """Return the old figures, with a share of the new ones in the entries ``here``."""
-    figures = old.copy()
-    figures[here] = (1 - share) * old[here] + share * new
-    return figures
+def _blend(old_values: Mat, entries: NDArray[np.intp], share: Vec | float, new_values: Mat) -> Mat:
+    """Return a copy of ``old_values`` whose ``entries`` have moved towards ``new_values`` by the ``share``."""
+    averages = old_values.copy()
+    averages[entries] = (1 - share) * old_values[entries] + share * new_values
+    return averages
 
 
 def squares(rows: Mat) -> Vec:
-    """Return the squared norms (m,), in double precision."""
+    """Return the squared norms (m,) of the ``rows`` (m, d), as float64."""
     norms: Vec = np.vecdot(rows, rows).astype(np.float64)
     return norms
 
 
-def inverse(figures: Vec, kept: Mask) -> Vec:
-    """Return weights (m,) with sum 1, in proportion to 1 / figure over the ``kept``; figures of 0 share all weight."""
-    floored = np.maximum(figures, _TINY)
-    ratio = np.where(kept, floored[kept].min() / floored, 0.0)
-    weights: Vec = ratio / ratio.sum()
+def inverse(values: Vec, is_included: Mask) -> Vec:
+    """Return weights (m,) with sum 1, in proportion to 1 / ``values`` where ``is_included`` and 0 elsewhere.
+
+    Values of 0 share all the weight.
+    """
+    floored_values = np.maximum(values, _TINY)
+    ratios = np.where(is_included, floored_values[is_included].min() / floored_values, 0.0)
+    weights: Vec = ratios / ratios.sum()
     return weights
 
 
 def without_worst(weights: Vec, losses: Vec, f: int) -> Mask:
-    """Return a mask (m,) without the f neighbours of largest weight^2 times loss; the local model always stays."""
-    kept = np.ones(len(weights), np.bool_)
-    kept[1 + np.argsort(-(weights[1:] ** 2 * losses[1:]), kind="stable")[:f]] = False
-    return kept
+    """Return a mask (m,) that drops the ``f`` neighbours with the largest weight^2 times loss; entry 0 stays."""
+    is_included = np.ones(len(weights), np.bool_)
+    is_included[1 + np.argsort(-(weights[1:] ** 2 * losses[1:]), kind="stable")[:f]] = False
+    return is_included

@@ -22,11 +22,11 @@ class State(NamedTuple):
     """The model and the last gradient."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     g: Vec
-    """(d,) the gradient of the last step: sent once"""
+    """(d,) The gradient of the last step, which is sent once."""
     due: int
-    """the round in which it is sent"""
+    """The round in which the gradient is sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,16 +36,17 @@ class DMTC(Algorithm[State]):
     Update: w_i+ = w_i - (eta_t g_i + b eta_(t-1) sum_j S_ij g_j) / (1 + b sum_j S_ij), then onto the ball of radius R,
     b the coupling, S the graph's own edge weights, g_i the gradient of rank i at its model on its rows of round t, g_j
     that of a neighbour at the neighbour's model on the neighbour's rows of the round before.
-    b = 0 is online gradient descent on each rank separately, bit for bit. On a complete graph of K tasks with S = 1 the
-    coupling b = c / (K + c) has the weights of the interaction matrix (I + (c / K) 1 1') / (1 + c) of the multitask
-    perceptron; b = 1 moves all neighbours alike. The coupling is a bias, which pays where tasks are similar and rows
-    are few: tasks with different minimisers do not converge to them.
+    b = 0 is online gradient descent on each rank separately, with bitwise equal results. On a complete graph of K tasks
+    with S = 1 the coupling b = c / (K + c) has the weights of the interaction matrix (I + (c / K) 1 1') / (1 + c) of
+    the multitask perceptron; b = 1 moves all neighbours alike. The coupling is a bias, which pays where tasks are
+    similar and rows are few: tasks with different minimisers do not converge to them.
 
     The default step size is safe on features of any scale, because it is a limit: g_i is multiplied by the largest
-    factor found, at most 1, with which the local step does not raise the loss of its rows, and is sent so.
+    factor found, at most 1, with which the local step does not raise the loss of its rows, and is sent with that
+    factor.
     No step size helps where I + b S has a negative eigenvalue: then neighbours push each other apart. On a complete
     graph with S = 1 that is b > 1, and on a graph of two groups with all links between them b > 1 / neighbours. So the
-    default is b = min(0.1, 1 / sum_j S_ij), with which there is none on any graph.
+    default is b = min(0.1, 1 / sum_j S_ij), with which no graph has a negative eigenvalue.
 
     A gradient is used once: a rank whose stream has ended sends 0 and not its last gradient.
     The screen receives the models that the neighbours' gradients lead to, w_i - eta g_j, and the local step. The
@@ -94,16 +95,16 @@ class DMTC(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the local step and the steps along the neighbours' gradients."""
         g = task.grad(state.x, view.batch())
-        valid = inbox.valid
-        shortened = share(self.step_size, state.x, g, g, task, view)
-        if shortened < 1:  # neighbours too get the step that was safe here
-            g = g * g.dtype.type(shortened)
-        steps = np.where(valid[:, None, None], inbox.messages, 0) * rate(self.step_size, max(view.round - 1, 0))
+        is_valid = inbox.valid
+        step_factor = share(self.step_size, state.x, g, g, task, view)
+        if step_factor < 1:  # Neighbours too get the step that was safe here.
+            g = g * g.dtype.type(step_factor)
+        steps = np.where(is_valid[:, None, None], inbox.messages, 0) * rate(self.step_size, max(view.round - 1, 0))
         coupling = self.coupling
         if coupling is None:
             coupling = 1 / max(10.0, float(view.couplings.sum()))
         weights = np.concatenate((np.ones(1, g.dtype), coupling * view.couplings))
-        mix.use(state.x - steps, valid, weights / weights.sum())
+        mix.use(state.x - steps, is_valid, weights / weights.sum())
         x = mix(0, state.x - rate(self.step_size, view.round) * g)
         return State(x if self.radius is None else into_ball(x, self.radius), g, view.round + 1)
 

@@ -19,18 +19,18 @@ from dmtl.core.types import Mat, Task, Vec, View
 __all__ = ["DMTCJoint", "State", "interaction", "learned"]
 
 FLOOR = 1e-3
-"""smallest eigenvalue of a learned relation, as a share of the mean one"""
+"""The smallest eigenvalue of a learned relation, as a share of the mean eigenvalue."""
 
 
 class State(NamedTuple):
     """The models of all tasks, before and after averaging, and their relation."""
 
     x: Vec
-    """(d,) after phase 2: the models, task after task"""
+    """(d,) The models of all tasks, one after the other, after the averaging between ranks (phase 2)."""
     psi: Vec
-    """(d,) after phase 1: sent"""
+    """(d,) The models after the gradient step (phase 1), which are sent."""
     relation: Mat
-    """(K, K) the inverse of the interaction matrix"""
+    """(K, K) The inverse of the interaction matrix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class DMTCJoint(AdaptThenCombine[State]):
     r"""Decentralised online multitask classification: every rank learns all K tasks and receives rows of all of them.
 
     Rank j has W_j, a row w_k for each task, as one vector. A row of data belongs to one task and gives a gradient for
-    its w_k alone; task 'many' makes such a loss of others.
+    its w_k alone; the task 'many' builds such a loss from other tasks.
     Phase 1, between tasks: V_j = W_j - eta_t A^-1 G_j, then onto the ball |W| <= R; A = (1 + b) I - (b / K) 1 1' is the
     interaction matrix, so A^-1 = (I + (b / K) 1 1') / (1 + b): a gradient moves its own task by (1 + b / K) / (1 + b)
     of a plain step, and every other task by b / K / (1 + b). Phase 2, between ranks: W_j = sum_l c_jl V_l.
@@ -85,7 +85,7 @@ class DMTCJoint(AdaptThenCombine[State]):
             raise ConfigError(f"'dmtc-joint' has relearn={self.relearn}. It must be at least 0.")
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """(1, d): all models; raises ConfigError if d is no multiple of K."""
+        """Return (1, d) for the models of all tasks. Raise ConfigError if d is not a multiple of K."""
         if task.dim % self.tasks:
             raise ConfigError(
                 f"'dmtc-joint' has tasks={self.tasks}, and a model of {task.dim} numbers does not divide into so "
@@ -94,7 +94,7 @@ class DMTCJoint(AdaptThenCombine[State]):
         return 1, task.dim
 
     def adapt(self, x: Vec, state: State | None, task: Task, view: View, ahead: int) -> State:
-        """Make phase 1, with a new relation if it is due."""
+        """Take the gradient step of phase 1, with a newly learned relation if one is due."""
         if state is None:
             relation = interaction(self.tasks, self.coupling).astype(x.dtype)
         elif self.relearn and (view.round + 1) % self.relearn == 0:
@@ -111,16 +111,19 @@ class DMTCJoint(AdaptThenCombine[State]):
 
 
 def interaction(tasks: int, coupling: float) -> Mat:
-    """Return A^-1 (K, K)."""
+    """Return the inverse A^-1 (K, K) of the interaction matrix of K tasks with this ``coupling``."""
     return (np.eye(tasks) + coupling / tasks) / (1 + coupling)
 
 
 def learned(w: Mat) -> Mat:
-    """Return (W W')^(1/2) (K, K) with trace 1 and no eigenvalue below the floor; I / K where ``w`` (K, p) is 0."""
-    values, vectors = np.linalg.eigh(w.astype(np.float64) @ w.T.astype(np.float64))
-    roots = np.sqrt(np.maximum(values, 0.0))
+    """Return the relation (W W')^(1/2) (K, K) of the models ``w`` (K, p), with trace 1 and floored eigenvalues.
+
+    If all models are 0, return I / K.
+    """
+    eigenvalues, eigenvectors = np.linalg.eigh(w.astype(np.float64) @ w.T.astype(np.float64))
+    roots = np.sqrt(np.maximum(eigenvalues, 0.0))
     if not roots.sum() > 0:
         return np.eye(len(w)) / len(w)
     roots = np.maximum(roots, FLOOR * roots.mean())
-    root: Mat = (vectors * (roots / roots.sum())) @ vectors.T
+    root: Mat = (eigenvectors * (roots / roots.sum())) @ eigenvectors.T
     return root

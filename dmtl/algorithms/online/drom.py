@@ -20,7 +20,7 @@ Sums = Literal["exact", "gossip", "local"]
 
 _FALLING = "2/(t+2)"
 _BELONGS = {"rounds": "gossip", "threshold": "local", "clip": "local"}
-"""settings that belong to one value of ``sums``"""
+"""The value of ``sums`` that each of these settings requires."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,13 +52,13 @@ class DROM(GraphMethod):
     the power step; the score on a stream is that of the model before the messages.
     A rank does not store Om. It accumulates v_i (sum_j a_j v_j) of each step, d numbers for the whole past, with the
     current a_i of its own; the others' a_j are as of that step. Updating them too would take as many vectors as there
-    were steps; their age costs a part of the gain.
+    were steps; using these older values costs a part of the gain.
     With a history of R pairs older ones are dropped and their shares go back to I/n; a short history can be worse than
     no relation at all, so the default keeps the whole past.
     g is small because steps lead towards rank one, and the tasks are not of rank one. 2/(t+2) needs no choice. On a
     graph where sums take long, steps are few and g may be larger.
-    Byzantine ranks: there is no defence, except for sums=local with a clip. That cuts a neighbour's a_j to the length
-    clip |a_i|, and as |Om_ji| is at most 1/2, its term in w_i to eta_t (1 + k) clip |a_i| / 2, k the number of
+    Byzantine ranks: there is no defence, except for sums=local with a clip. The clip cuts a neighbour's a_j to the
+    length clip |a_i|, and as |Om_ji| is at most 1/2, its term in w_i to eta_t (1 + k) clip |a_i| / 2, k the number of
     neighbours. --screen auto takes this form, with clip=1.
 
     Message: exact and gossip: a sum or its estimate, d + 2 numbers, f = 1; local: a_i, d numbers, f = 1.
@@ -96,15 +96,15 @@ class DROM(GraphMethod):
         check_schedule(self.step_size, "'drom' step_size")
         if self.sums not in get_args(Sums):
             raise unknown("sums of 'drom'", self.sums, get_args(Sums))
-        known = self.g.replace(" ", "") == _FALLING if isinstance(self.g, str) else 0 <= self.g <= 1
-        if not known:
+        is_valid_g = self.g.replace(" ", "") == _FALLING if isinstance(self.g, str) else 0 <= self.g <= 1
+        if not is_valid_g:
             raise ConfigError(f"'drom' has g={self.g}. g is a number in [0, 1], or {_FALLING}.")
         if not 0 < self.p <= 2:
             raise ConfigError(f"'drom' has p={self.p}. p is above 0 and at most 2.")
-        for name, least in (("power", 1), ("history", 0), ("period", 1), ("rounds", 1)):
+        for name, minimum in (("power", 1), ("history", 0), ("period", 1), ("rounds", 1)):
             value = getattr(self, name)
-            if value is not None and value < least:
-                raise ConfigError(f"'drom' has {name}={value}. {name} is at least {least}.")
+            if value is not None and value < minimum:
+                raise ConfigError(f"'drom' has {name}={value}. {name} is at least {minimum}.")
         for name in ("cap", "threshold", "clip", "significance"):
             value = getattr(self, name)
             if value is not None and not value >= 0:

@@ -36,17 +36,18 @@ _FITTED_NOTE = (
 
 
 class State(NamedTuple):
-    """The model, the message, and the figures of the neighbours."""
+    """The model, the message, and the running averages for the neighbours."""
 
     x: Vec
-    """(d,) the model: psi, which has learnt from every batch; w for score=paper"""
+    """(d,) The evaluated model. It is psi, which has learnt from every batch, or w for score=paper."""
     w: Vec
-    """(d,) after combining"""
+    """(d,) The model after combining."""
     psi: Vec
-    """(d,) after the gradient step, which is sent"""
+    """(d,) The model after the gradient step, which is sent."""
     weights: Vec
-    """(1 + k,) a of the last round, the local one first"""
+    """(1 + k,) The combination weights a of the last round, the local one first."""
     known: Reputation
+    """The running averages of the losses and distances of the local and the received models."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,12 +63,11 @@ class ResilientMTL(Algorithm[State]):
     These weights minimise sum a_l^2 A_l, and the mean loss sum a_l A_l is the harmonic mean of the kept A, at most A_k.
     So for a convex loss the combined model is, in accumulated loss, no worse than the local one. The method needs no
     bound on the number of Byzantine ranks: as long as all neighbours have larger A, the rank learns without
-    cooperation, bit for bit as with rule=none. An attack whose loss is within the noise of A passes at times: over 20
-    seeds, 'drag' with r=0.002 made the error of the worst rank up to 1.9 times that of the local baseline where all
-    neighbours were Byzantine, and 1.3 times where a quarter were.
-    Rules for comparison: 'average' of all; 'distance', a_l ~ 1 / (accumulated |psi_l - w|^2) without a filter;
-    'distance-f', the same without the f neighbours with the largest a_l^2 A_l. None of these is a defence: 'drag' comes
-    nearer than any honest neighbour.
+    cooperation, with results bitwise equal to those of rule=none. An attack whose loss is within the noise of A passes
+    at times: over 20 seeds, 'drag' with r=0.002 made the error of the worst rank up to 1.9 times that of the local
+    baseline where all neighbours were Byzantine, and 1.3 times where a quarter were. Rules for comparison: 'average' of
+    all; 'distance', a_l ~ 1 / (accumulated |psi_l - w|^2) without a filter; 'distance-f', the same without the f
+    neighbours with the largest a_l^2 A_l. None of these is a defence: 'drag' comes nearer than any honest neighbour.
 
     Differences from the paper: its text was not available, and this is a reconstruction from its authors' code. That
     code scores on the very batch to which the local model was just fitted (score=paper; here the neighbours' messages
@@ -76,19 +76,18 @@ class ResilientMTL(Algorithm[State]):
     Without a stream no batch is fresh, so a run that names no score takes score=held-out, and says so. It holds out
     30 % of the training rows unless --held-out says otherwise; a rank that is too small for that scores on its batch.
     'distance-f' judges by A, and the authors' code by the last hundred samples. The evaluated model is psi, because w
-    has not yet learnt from xi: without cooperation this is stochastic gradient descent. Accumulated figures are means
-    of all messages until gamma is the larger share, which limits the weight of the first message.
-    Warm-up: a neighbour is not used before ``warm_up`` of its messages have been scored. Halfway, its figures and the
+    has not yet learnt from xi: without cooperation this is stochastic gradient descent. Accumulated losses and
+    distances are means of all messages until gamma is the larger share, which limits the weight of the first message.
+    Warm-up: a neighbour is not used before ``warm_up`` of its messages have been scored. Halfway, its averages and the
     local ones start again; otherwise an attack would profit from early rounds, in which no model was fitted yet.
     Guards: a neighbour with a small A could send a single model with a loss up to 1 / gamma times the local one.
     ``worst`` bounds its loss on this batch, and misses an attack that one row does not reveal. So ``guard`` bounds the
-    distance of a message from the mean of that neighbour's earlier ones, relative to its accumulated squared moves: an
-    A belongs to one place, which moves slowly. An attacker that follows its victim, as 'drag' does, leaves its own mean
-    behind. 0 turns off either guard.
-    A loss that is not finite counts as 1e300. If the local one is not finite, no neighbour is used and no figure
-    changes. The figures of a neighbour without a message stay as they are; late messages are scored like others.
-    Directions in which the local loss is flat are not bounded, so a run has no guarantee unless it personalises.
-    The default step size is safe on features of any scale, because it is a limit.
+    distance of a message from the mean of that neighbour's earlier ones, relative to its accumulated squared moves: a
+    neighbour's A is valid only near that mean, which moves slowly. An attacker that follows its victim, as 'drag' does,
+    leaves its own mean behind. 0 turns off either guard. A loss that is not finite counts as 1e300. If the local one is
+    not finite, no neighbour is used and no average changes. The averages of a neighbour without a message stay as they
+    are; late messages are scored like others. Directions in which the local loss is flat are not bounded, so a run has
+    no guarantee unless it personalises. The default step size is safe on features of any scale, because it is a limit.
 
     Message: psi, f = 1. Memory: a mean (d,) for each neighbour. Cost: a loss for each neighbour and one gradient.
     Li, Abbas and Koutsoukos, "Byzantine resilient distributed multi-task learning", NeurIPS 2020; 'distance-f' after
@@ -121,10 +120,10 @@ class ResilientMTL(Algorithm[State]):
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'resilient-mtl' step_size", limits=True)
-        for key, allowed in (("rule", get_args(Rule)), ("score", get_args(Score))):
-            if getattr(self, key) not in allowed:
+        for key, choices in (("rule", get_args(Rule)), ("score", get_args(Score))):
+            if getattr(self, key) not in choices:
                 raise ConfigError(
-                    f"'resilient-mtl' has {key}={getattr(self, key)!r}. It is one of {', '.join(allowed)}."
+                    f"'resilient-mtl' has {key}={getattr(self, key)!r}. It is one of {', '.join(choices)}."
                 )
         if not 0 < self.gamma <= 1:
             raise ConfigError(f"'resilient-mtl' has gamma={self.gamma}. It is a share, above 0 and at most 1.")
@@ -135,17 +134,17 @@ class ResilientMTL(Algorithm[State]):
 
     @property
     def needs_held_out(self) -> bool:
-        """Whether it judges on held-out rows."""
+        """Whether the method scores its neighbours on held-out rows."""
         return self.score == "held-out" and self._judges
 
     @property
     def holds_out(self) -> bool:  # type: ignore[override]
-        """Whether a run holds out rows for it."""
+        """Whether a run holds out rows for this method."""
         return self.needs_held_out
 
     @property
     def least_rounds(self) -> int:
-        """Three times the warm-up, in which ranks learn alone."""
+        """The fewest rounds of a run: three times the warm-up, during which ranks learn alone."""
         return 3 * min(self._patience, 1000)
 
     @property
@@ -154,7 +153,7 @@ class ResilientMTL(Algorithm[State]):
 
     @property
     def _patience(self) -> int:
-        """The warm-up in messages."""
+        """The number of a neighbour's messages that are scored before any is used."""
         if self.warm_up is not None:
             return self.warm_up
         return min(ceil(2 / self.gamma), maxsize) if self.rule == "loss" else 0
@@ -164,7 +163,9 @@ class ResilientMTL(Algorithm[State]):
         return Memory(self.gamma, self._patience // 2, self.start is not None)
 
     def _decide_settings(self, run: Circumstances) -> list[Decision]:
-        """Score on held-out rows. The rank's own model has been fitted to all others, and beats every neighbour there.
+        """Choose score=held-out where possible if there is no stream, and note a run that ends within the warm-up.
+
+        The rank's own model has been fitted to all other rows, and beats every neighbour on them.
 
         A task without a table of rows may draw fresh ones. A subclass may score in a way of its own, and is left alone.
         """
@@ -195,8 +196,8 @@ class ResilientMTL(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` without a gradient step, so that the first batch is new to all models."""
-        known = Reputation.blank(view, len(x0), x0.dtype, self.start or 0.0)
-        return State(x0, x0, x0, _local_only(len(view.sources)), known)
+        reputation = Reputation.blank(view, len(x0), x0.dtype, self.start or 0.0)
+        return State(x0, x0, x0, _local_only(len(view.sources)), reputation)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the adapted model."""
@@ -208,41 +209,42 @@ class ResilientMTL(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Score, accumulate, filter and combine, then adapt; score=paper adapts first."""
-        local = self._adapt(state.w, task, view) if self.score == "paper" else state.psi
-        state = self._combine(state, local, inbox, task, view)
+        local_model = self._adapt(state.w, task, view) if self.score == "paper" else state.psi
+        state = self._combine(state, local_model, inbox, task, view)
         if self.score == "paper":
-            return state._replace(x=state.w, psi=local)
+            return state._replace(x=state.w, psi=local_model)
         psi = self._adapt(state.w, task, view)
         return state._replace(x=psi, psi=psi)
 
     def _adapt(self, w: Vec, task: Task, view: View) -> Vec:
+        """Return the model after a gradient step from ``w`` on this round's batch."""
         g = task.grad(w, view.batch())
-        moved: Vec = w - rate(self.step_size, view.round) * share(self.step_size, w, g, g, task, view) * g
-        return moved
+        next_model: Vec = w - rate(self.step_size, view.round) * share(self.step_size, w, g, g, task, view) * g
+        return next_model
 
-    def _combine(self, state: State, local: Vec, inbox: Inbox, task: Task, view: View) -> State:
-        """Return the state with the new w, its weights and the figures after this round."""
-        alone = _local_only(len(view.sources))
+    def _combine(self, state: State, local_model: Vec, inbox: Inbox, task: Task, view: View) -> State:
+        """Return the state with the combined model w, its weights and the running averages after this round."""
+        local_weights = _local_only(len(view.sources))
         if self.rule == "none":
-            return state._replace(w=local, weights=alone)
-        valid = inbox.valid
-        here = np.flatnonzero(np.concatenate(([True], valid)))
-        models = np.concatenate((local[None], inbox.messages[valid, 0]))
+            return state._replace(w=local_model, weights=local_weights)
+        is_valid = inbox.valid
+        entries = np.flatnonzero(np.concatenate(([True], is_valid)))
+        models = np.concatenate((local_model[None], inbox.messages[is_valid, 0]))
         losses = self._losses(models, task, view)
-        if not np.isfinite(losses[0]):  # no reference for the others
-            return state._replace(w=local, weights=alone)
-        known = state.known.after(here, models, losses, squares(models - state.w), self._memory)
-        a = self._weights(here, models, losses, state.known, known)
-        w = weighted_sum(a[a > 0].astype(local.dtype), models[a > 0])[0] if (a[1:] > 0).any() else local
-        weights = np.zeros_like(alone)
-        weights[here] = a
-        return state._replace(w=w, weights=weights, known=known)
+        if not np.isfinite(losses[0]):  # The neighbours' losses have nothing to be compared with.
+            return state._replace(w=local_model, weights=local_weights)
+        reputation = state.known.after(entries, models, losses, squares(models - state.w), self._memory)
+        a = self._weights(entries, models, losses, state.known, reputation)
+        w = weighted_sum(a[a > 0].astype(local_model.dtype), models[a > 0])[0] if (a[1:] > 0).any() else local_model
+        weights = np.zeros_like(local_weights)
+        weights[entries] = a
+        return state._replace(w=w, weights=weights, known=reputation)
 
     def _losses(self, models: Mat, task: Task, view: View) -> Vec:
-        """Return the losses (m,) of models on this round's or on held-out rows; 0 where the rule needs none."""
+        """Return the losses (m,) of the ``models`` on this round's or on held-out rows, or 0 if the rule needs none."""
         if not self._judges:
             return np.zeros(len(models))
-        with np.errstate(all="ignore"):  # a malicious model may overflow
+        with np.errstate(all="ignore"):  # A malicious model may overflow.
             if self.score == "held-out" and task.held_out_rows:
                 losses: Vec = task.held_out_losses(models).mean(axis=1, dtype=np.float64)
             else:
@@ -250,23 +252,34 @@ class ResilientMTL(Algorithm[State]):
         losses[np.isnan(losses)] = np.inf
         return losses
 
-    def _weights(self, here: NDArray[np.intp], models: Mat, losses: Vec, before: Reputation, known: Reputation) -> Vec:
-        """Return a (m,) of the entries ``here``, the local one first."""
-        kept = known.scored[here] > self._patience
-        kept[0] = True
+    def _weights(
+        self,
+        entries: NDArray[np.intp],
+        models: Mat,
+        losses: Vec,
+        previous_reputation: Reputation,
+        reputation: Reputation,
+    ) -> Vec:
+        """Return the combination weights (m,) of the models of the ``entries`` (m,), the local one first."""
+        is_included = reputation.scored[entries] > self._patience
+        is_included[0] = True
         if self.rule == "average":
-            return inverse(np.ones(len(here)), kept)
+            return inverse(np.ones(len(entries)), is_included)
         if self.rule != "loss":
-            a = inverse(known.distances[here], kept)
+            a = inverse(reputation.distances[entries], is_included)
             if self.rule == "distance-f":
-                a = inverse(known.distances[here], kept & without_worst(a, known.losses[here], self.f))
+                a = inverse(
+                    reputation.distances[entries], is_included & without_worst(a, reputation.losses[entries], self.f)
+                )
             return a
-        kept[1:] &= known.losses[here[1:]] <= known.losses[0]
+        is_included[1:] &= reputation.losses[entries[1:]] <= reputation.losses[0]
         if self.worst:
-            kept[1:] &= losses[1:] <= self.worst * known.losses[0]
+            is_included[1:] &= losses[1:] <= self.worst * reputation.losses[0]
         if self.guard:
-            kept[1:] &= before.moves(here, models) <= self.guard * before.spread[here[1:] - 1]
-        return inverse(known.losses[here], kept)
+            is_included[1:] &= (
+                previous_reputation.moves(entries, models) <= self.guard * previous_reputation.spread[entries[1:] - 1]
+            )
+        return inverse(reputation.losses[entries], is_included)
 
 
 def _local_only(neighbours: int) -> Vec:
