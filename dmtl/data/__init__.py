@@ -1,7 +1,7 @@
 """Data sets, and how they are divided among the ranks, transformed and poisoned.
 
-Feature shifts come first, then standardisation, then feature maps, which are equal on all ranks. So tasks, methods,
-screens and attacks know nothing of kernels.
+Feature shifts are applied first, then standardisation, and last the feature maps, which are equal on all ranks. Tasks,
+methods, screens and attacks therefore need no code for kernels.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ COMPONENTS = {
         "rotation": "shift:Rotation",
     },
 }
-"""kind -> command-line name -> module:class"""
+"""The import path ``module:class`` of each component, by its kind and its name on the command line."""
 
 if TYPE_CHECKING:
     from dmtl.data._auto_features import AutoFeatures as AutoFeatures

@@ -1,4 +1,4 @@
-"""The component ``--features auto``. A run fits its dictionary to the marginals on which the ranks agree."""
+"""The component ``--features auto``, a feature map that is fitted to the marginal distributions of the columns."""
 
 from __future__ import annotations
 
@@ -26,28 +26,31 @@ class AutoFeatures(FeatureMap):
     """
 
     def drawn(self, columns: int, seed: int) -> Callable[[Mat], Mat]:
-        """Return the map for standard normal columns and one score. A run uses the marginals of its data instead."""
+        """Return the map for standard normal columns and a model with one output. A run uses its own marginals."""
         return Dictionary(agree_on_marginals([make_empty_report(columns)]), seed)
 
 
 def is_dictionary(spec: Mapping[str, Any] | None) -> bool:
-    """Return whether the features of a plan or a model are those of ``auto``, which is stored by its own name."""
+    """Return whether a feature specification selects ``--features auto``, whose stored name is "dictionary"."""
     return spec is not None and spec.get("name") == "dictionary"
 
 
 def make_empty_report(columns: int) -> Mat:
-    """Return the report of a rank that says nothing about its marginals."""
+    """Return a report of NaN, with which a rank withholds its marginals; see ``describe_marginals``."""
     return np.full((len(GRID) + 1, columns), np.nan)
 
 
-def coarsen_report(report: Mat, rows: int, min_count: int) -> Mat:
-    """Return a report whose shares rise in steps of at least ``min_count`` rows, so that none locates a single row."""
-    steps = max(rows // min_count, 1)
+def coarsen_report(report: Mat, row_count: int, min_count: int) -> Mat:
+    """Round a report of marginals to steps of at least ``min_count`` rows, so that it reveals no single row."""
+    steps = max(row_count // min_count, 1)
     return np.vstack((np.round(report[:-1] * steps) / steps, report[-1]))
 
 
 def make_dictionary(marginals: Mat, seed: int, classes: int) -> Dictionary:
-    """Return the dictionary of a run with so many classes, 0 for numbers and counts. Its models share one object."""
+    """Return the feature map for these marginals. It is cached, so that all models of a run share one object.
+
+    ``classes`` is the number of classes, or 0 if the targets are quantities or counts.
+    """
     return _make_cached(np.asarray(marginals, np.float64).tobytes(), seed, max(classes - 1, 1))
 
 

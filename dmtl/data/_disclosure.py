@@ -1,13 +1,15 @@
-"""The gate for everything that a site tells the others about its rows, apart from its models.
+"""Disclosure control for everything that a site sends to other sites about its rows, apart from its models.
 
 Theory of operation
 -------------------
-One number, the minimum count, decides. A text is named only if that many rows of the site have it, and a statistic is
-sent only if it covers that many rows. The rules depend on the site's own rows alone, so a simulation of the same files
-withholds the same and reaches the same bits. With a minimum count of 1 nothing is withheld.
+All rules depend on one threshold, the minimum count. A text value is sent only if that many rows of the site have it,
+and a statistic is sent only if it covers that many rows. The rules depend on the site's own rows alone, so a simulation
+of the same files withholds the same information and has bitwise equal results. With a minimum count of 1 nothing is
+withheld.
 
 Errors fail safe. The text of an error stays at its site, and the others get its ``public`` attribute: the summary of a
-``TableError``, or else only that the site has a fault. A ``SharedError`` is made of what all sites know already.
+``TableError``, or else only that the site has a fault. A ``SharedError`` contains only information that all sites
+already have.
 
 The thresholds follow ``nfilter.tab`` and ``nfilter.glm`` of DataSHIELD.
 """
@@ -31,24 +33,24 @@ T = TypeVar("T")
 MIN_COUNT = 3
 """The default minimum count of sites that have files of their own."""
 ROWS_PER_PARAMETER = 3
-"""The rows that a site needs for each parameter of a model whose summary it sends."""
+"""The number of rows per model parameter that a site needs before it may send sufficient statistics."""
 
 
 class TableError(ConfigError):
     """A fault in a table, with a summary that quotes none of its cells."""
 
     def __init__(self, message: str, summary: str | None = None) -> None:
-        """Without a ``summary`` the message itself quotes no cell."""
+        """Store the ``summary`` for other sites. It may be omitted if the message itself quotes no cell."""
         super().__init__(message)
         self.summary = message if summary is None else summary
 
 
 class SharedError(ConfigError):
-    """A fault that all sites find in what they have told each other."""
+    """An error that all sites find in the information that they have exchanged, so that it need not be kept private."""
 
 
 class Gate(NamedTuple):
-    """The rules for what may leave a site."""
+    """The disclosure rules, which withhold any text or statistic that covers fewer than ``min_count`` rows."""
 
     min_count: int = 1
 
@@ -58,36 +60,36 @@ class Gate(NamedTuple):
         return self.min_count > 1
 
     def allows(self, rows: int, parameters: int = 0) -> bool:
-        """Return whether a statistic of so many rows may leave, or the summary of a model of so many parameters."""
+        """Return whether a site may send a statistic of ``rows`` rows, for a model with ``parameters`` parameters."""
         return not self.active or rows >= self.count_needed(parameters)
 
     def count_needed(self, parameters: int) -> int:
-        """Return the rows that the summary of a model of so many parameters must cover."""
+        """Return the number of rows that the sufficient statistics of a model of this size must cover."""
         return max(self.min_count, ROWS_PER_PARAMETER * parameters) if self.active else 1
 
     def select_frequent(self, values: Sequence[T], counts: Sequence[int]) -> list[T]:
-        """Return the values that may be named, given the number of rows that have each."""
+        """Return the values that are frequent enough to be disclosed, given the number of rows that have each."""
         return [value for value, count in zip(values, counts, strict=True) if count >= self.min_count]
 
     def redact(self, note: str) -> str:
-        """Return a reader's note without the cells that it quotes."""
+        """Return a note from a file reader, without any quoted cell values if disclosure control is active."""
         return re.sub(r"""(, )?['"].*['"],?""", "", note, flags=re.DOTALL) if self.active else note
 
     @staticmethod
     def blank(numbers: Vec) -> Vec:
-        """Return what a site that is too small sends in place of some numbers.
+        """Return the substitute that a site with too few rows sends in place of ``numbers``.
 
         A single number, such as the curvature on which every step size depends, is rounded away from 0 to a power of
         two. Vectors become 0. NaN and infinity, which say nothing about rows, stay.
         """
         numbers = np.asarray(numbers, np.float64)
         mantissa, exponent = np.frexp(numbers)
-        coarse = np.ldexp(np.sign(mantissa), exponent) if numbers.size == 1 else 0.0
-        return np.where(np.isfinite(numbers), coarse, numbers)
+        substitute = np.ldexp(np.sign(mantissa), exponent) if numbers.size == 1 else 0.0
+        return np.where(np.isfinite(numbers), substitute, numbers)
 
     @contextmanager
     def guard(self, site: str) -> Iterator[None]:
-        """Mark the errors that arise while a site reads its own file."""
+        """Apply ``mark_private`` to a ConfigError that arises while a site reads its own file."""
         try:
             yield
         except ConfigError as error:
@@ -97,7 +99,7 @@ class Gate(NamedTuple):
 
 
 def mark_private(error: ConfigError, site: str) -> None:
-    """Name the site in an error, and set ``error.public`` to all that other sites may learn of it."""
+    """Prefix an error's message with the site, and set ``error.public`` to the text that other sites may see."""
     summary = getattr(error, "summary", "its data cannot be read.")
     error.args = (f"{site}: " + error.args[0],)
     error.public = f"{site}: {summary}"  # type: ignore[attr-defined]

@@ -11,7 +11,7 @@ from dmtl.data.optional import optional_module
 __all__ = ["fetch"]
 
 _TIMEOUT = 30
-"""The seconds for which a server may be silent."""
+"""The number of seconds to wait for a response from the server."""
 
 
 def fetch(name: str) -> Path:
@@ -52,13 +52,13 @@ def fetch(name: str) -> Path:
 
 
 def _download(source: Source) -> None:
-    """Put the file into the cache. It gets its name there only when it is complete and has the right hash."""
+    """Download a file into the cache, where it gets its final name only once it is complete and its hash is right."""
     pooch = optional_module(source.name, "pooch", "pooch")
     path = source.path
     downloader = pooch.HTTPDownloader(timeout=_TIMEOUT)
     try:
         pooch.retrieve(source.url, f"sha256:{source.sha256}", path.name, path.parent, downloader=downloader)
-    except OSError as error:  # The errors of the network are of this class too.
+    except OSError as error:  # Network errors are of this class too.
         raise ConfigError(
             f"data {source.name!r} could not be fetched: {error}. Save {source.url} as {path} by hand, or name another "
             f"folder for the cache by DMTL_CACHE."

@@ -25,15 +25,15 @@ __all__ = ["Frame"]
 
 
 class Frame(File):
-    """A data frame with the settings of ``File``, whose ``path`` names it in messages.
+    """A data source that reads a data frame with the settings of ``File``. ``path`` is the frame's name in messages.
 
-    Under MPI all processes have the same rows, or each has those of one task of its own.
+    Under MPI all processes have the same rows, or each process has the rows of a different task.
     """
 
     _frame: Any = None
 
     def holding(self, frame: Any) -> Self:
-        """Return these settings with the rows of a data frame; raise ConfigError for another object."""
+        """Return a copy of this source that holds ``frame``; raise ConfigError if that is not a data frame."""
         if not hasattr(frame, "columns"):
             raise ConfigError(f"the data are of type {type(frame).__name__}. Give a data frame of pandas or polars.")
         source = copy(self)
@@ -42,51 +42,66 @@ class Frame(File):
 
     @property
     def splits(self) -> bool:
-        """False where a row belongs to several tasks, or tasks are left out by their size."""
+        """Whether each rank can read its own rows alone. It cannot with several targets or a minimum task size."""
         return len(name_list(self.target)) == 1 and self.least <= 1
 
-    def _load(self, ranks: int, how: Reading, asked: Asked) -> Pool:
-        return pooled(Sources(lambda settings: [self._table(settings)]), how, asked, self.least)
+    def _load(self, ranks: int, options: Reading, target_options: Asked) -> Pool:
+        return pooled(Sources(lambda settings: [self._table(settings)]), options, target_options, self.least)
 
     def _load_ranks(
-        self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]], how: Reading, asked: Asked
+        self,
+        own_ranks: OwnRanks,
+        assign_tasks: Callable[[tuple[str, ...]], list[str]],
+        options: Reading,
+        target_options: Asked,
     ) -> Pool:
-        table = self._table(how)
-        order = make_task_order([table], how.task)
-        tasks = tuple(sorted({*table.text(how.task).values} - {""}, key=order)) if how.task in table.columns else ()
-        names = ask_task_names(own, lambda _: tasks, repr(self.path))
-        rank = own.ranks[0]
-        if names is None:
-            copy_hash = hash_rows([table], how)
+        table = self._table(options)
+        sort_key = make_task_order([table], options.task)
+        tasks = (
+            tuple(sorted({*table.text(options.task).values} - {""}, key=sort_key))
+            if options.task in table.columns
+            else ()
+        )
+        site_names = ask_task_names(own_ranks, lambda _: tasks, repr(self.path))
+        rank = own_ranks.ranks[0]
+        if site_names is None:
+            rows_hash = hash_rows([table], options)
             remedy = " For unrelated fits, give dmtl.fit comm=MPI.COMM_SELF."
-            check_same_rows(own, lambda _: copy_hash, repr(self.path), remedy)
-            own.has_whole_table = True
-            labels = arranged(tasks)
-            unchosen = {*tasks} - {*labels} if rank == 0 else set()
-            kept = {"", *unchosen, *(labels[rank] for rank in own.ranks)}
-            table = table.kept(how._replace(keep=kept.__contains__))._replace(rank=rank)
-            return pool_of_ranks(RankSources(lambda _: [table], labels, own), own, labels, how, asked, tasks)
-        if not own.one_each:
-            raise ConfigError(
-                f"each process has the rows of a single task, so it must be the rank of its number. Start {own.size} "
-                f"processes."
+            check_same_rows(own_ranks, lambda _: rows_hash, repr(self.path), remedy)
+            own_ranks.has_whole_table = True
+            labels = assign_tasks(tasks)
+            unassigned_tasks = {*tasks} - {*labels} if rank == 0 else set()
+            local_tasks = {"", *unassigned_tasks, *(labels[rank] for rank in own_ranks.ranks)}
+            table = table.kept(options._replace(keep=local_tasks.__contains__))._replace(rank=rank)
+            return pool_of_ranks(
+                RankSources(lambda _: [table], labels, own_ranks), own_ranks, labels, options, target_options, tasks
             )
-        labels = number_equal_names([name or f"rank {rank}" for rank, name in enumerate(names)])
-        columns = {name: column for name, column in table.columns.items() if name != how.task}
+        if not own_ranks.one_each:
+            raise ConfigError(
+                f"each process has the rows of a single task, so it must be the rank of its number. "
+                f"Start {own_ranks.size} processes."
+            )
+        labels = number_equal_names([name or f"rank {rank}" for rank, name in enumerate(site_names)])
+        columns = {name: column for name, column in table.columns.items() if name != options.task}
         table = table._replace(columns=columns, name=labels[rank], number=rank, rank=rank)
-        gate = Gate(self.min_count or (MIN_COUNT if own.size > 1 else 1))
-        return pool_of_ranks(RankSources(lambda _: [table], labels, own, gate), own, labels, how, asked, ())
+        gate = Gate(self.min_count or (MIN_COUNT if own_ranks.size > 1 else 1))
+        return pool_of_ranks(
+            RankSources(lambda _: [table], labels, own_ranks, gate), own_ranks, labels, options, target_options, ()
+        )
 
-    def _table(self, how: Reading) -> Table:
+    def _table(self, options: Reading) -> Table:
+        """Convert the data frame to a table, with the types of its columns adjusted to the options."""
         if self._frame is None:
             raise ConfigError(f"the rows of {self.path!r} were in memory, and are not stored. Give the frame again.")
-        table = recode_for_model(frame_table(self.path, self._frame, how), how)
-        codes = {name: table.text(name) for name in how.text if name in table.columns}
-        # As in R, a formula takes strings at their word: "1" and "2" are categories.
-        digits = [
+        table = recode_for_model(frame_table(self.path, self._frame, options), options)
+        text_columns = {name: table.text(name) for name in options.text if name in table.columns}
+        # As in R, a formula does not convert strings to numbers, so "1" and "2" are categories.
+        digit_column_names = [
             name
-            for name, (_, series) in zip(how.spell_names(self._frame.columns), self._frame.items(), strict=True)
-            if how.formula and isinstance(column := table.columns.get(name), Text)
+            for name, (_, series) in zip(options.spell_names(self._frame.columns), self._frame.items(), strict=True)
+            if options.formula and isinstance(column := table.columns.get(name), Text)
             if "".join(column.values).isdecimal() and all(isinstance(cell, str) for cell in series.dropna().unique())
         ]
-        return table._replace(columns={**table.columns, **codes}, categorical=(*table.categorical, *digits))
+        return table._replace(
+            columns={**table.columns, **text_columns}, categorical=(*table.categorical, *digit_column_names)
+        )

@@ -1,4 +1,4 @@
-"""What replaces the missing features of a task: its own mean, the mean of all tasks, or a mix of the two.
+"""Imputation of a task's missing features by its own mean, the mean of all tasks, or a mix of the two.
 
 Either extreme invents differences between tasks. A task's own mean of k known values is off by s / sqrt(k), and that
 error is in every filled row. The common mean is off by as much as tasks truly differ. The shrunk mean weighs the two by
@@ -19,48 +19,56 @@ from dmtl.data.sparse import filled_with, known_means, moments
 __all__ = ["KnownValues", "Population", "describe_known", "estimate_population"]
 
 _FAR = 5.0
-"""A task whose mean is more common deviations than this from the median has no say, and keeps its own mean."""
+"""The number of common standard deviations from the median beyond which a task's mean is an outlier.
+
+Such a task is left out of the population estimate and imputes its own mean.
+"""
 
 
 class KnownValues(NamedTuple):
-    """The values that one task has of each feature; all arrays are (p,)."""
+    """The mean, variance and number of one task's observed values of each feature. All arrays have the shape (p,)."""
 
     mean: Vec
     variance: Vec
-    count: Vec  # type: ignore[assignment]  # hides the method of tuples
+    count: Vec  # type: ignore[assignment]  # It shadows tuple.count.
 
-    def where(self, known: Mask) -> KnownValues:
-        """Return the same for some features, and no value for the others."""
-        return KnownValues(*(np.where(known, part, 0.0) for part in (self.mean, self.variance, self.count)))
+    def where(self, is_selected: Mask) -> KnownValues:
+        """Return these statistics with zeros, which mean no observed values, for the features outside a mask (p,)."""
+        return KnownValues(*(np.where(is_selected, part, 0.0) for part in (self.mean, self.variance, self.count)))
 
 
 class Population(NamedTuple):
-    """The features of all tasks; all arrays are (p,)."""
+    """The random-effects estimates for each feature over all tasks. All arrays have the shape (p,)."""
 
     mean: Vec
-    """NaN where no task has told a value."""
+    """The mean over all tasks. It is NaN where no task has reported a value."""
     within: Vec
     """The variance within a task."""
     between: Vec
     """The variance of the tasks' true means."""
     reach: Vec
-    """The largest distance from ``mean`` of a task that is like the others."""
+    """The largest distance from ``mean`` at which a task's own mean is not an outlier."""
 
-    def filling(self, own: KnownValues, shrink: bool, keeps_constant: bool = False) -> Vec:
-        """Return what replaces each missing feature of a task; NaN where nobody has a value.
+    def filling(self, task_values: KnownValues, shrink: bool, keeps_constant: bool = False) -> Vec:
+        """Return the value (p,) that a task imputes for each feature, or NaN where no task has observed one.
 
-        With ``keeps_constant``, several equal values are not shrunk. The column would vary slightly in its gaps alone,
-        and the task's own model could explain these rows by a huge slope.
+        With ``shrink``, the task's mean is shrunk towards the mean of all tasks. With ``keeps_constant``, a feature
+        with several observed values that are all equal is not shrunk. Otherwise it would vary slightly in the imputed
+        rows alone, and the task's own model could explain these rows by a huge slope.
         """
-        mean = own.mean
+        mean = task_values.mean
         if shrink:
-            noise = self.within / np.maximum(own.count, 1)
-            typical = (np.abs(own.mean - self.mean) <= self.reach) & (noise > 0)
+            sampling_variance = self.within / np.maximum(task_values.count, 1)
+            is_typical = (np.abs(task_values.mean - self.mean) <= self.reach) & (sampling_variance > 0)
             if keeps_constant:
-                typical &= (own.count < 2) | (np.sqrt(own.variance) > bound_rounding(own.mean))
-            common_share = noise / np.where(typical, noise + self.between, 1.0)
-            mean = np.where(typical, own.mean + common_share * (self.mean - own.mean), own.mean)
-        return np.where(own.count > 0, mean, self.mean)
+                is_typical &= (task_values.count < 2) | (
+                    np.sqrt(task_values.variance) > bound_rounding(task_values.mean)
+                )
+            common_share = sampling_variance / np.where(is_typical, sampling_variance + self.between, 1.0)
+            mean = np.where(
+                is_typical, task_values.mean + common_share * (self.mean - task_values.mean), task_values.mean
+            )
+        return np.where(task_values.count > 0, mean, self.mean)
 
 
 def describe_known(x: Mat) -> KnownValues:
@@ -71,22 +79,26 @@ def describe_known(x: Mat) -> KnownValues:
 
 
 def estimate_population(tasks: Sequence[KnownValues]) -> Population:
-    """Return the population of these tasks. A minority with false numbers moves it by a few deviations at most."""
+    """Estimate the population of the tasks. False reports of a minority move it by a few deviations at most."""
     means, variances, counts = (np.array(part, np.float64) for part in zip(*tasks, strict=True))
     means[~(counts > 0)] = np.nan
     scale = common_scale([Statistics(*pair) for pair in zip(means, variances, strict=True)])
     if scale is None:
         return Population(*np.full((4, means.shape[1]), np.nan))
     reach = _FAR * scale.deviation
-    typical = (np.abs(means - scale.mean) <= reach) & (variances >= 0)
+    is_typical = (np.abs(means - scale.mean) <= reach) & (variances >= 0)
     largest_count = 4 * np.maximum(np.median(np.nan_to_num(counts, posinf=0.0), axis=0), 1)
-    counts = np.where(typical, np.clip(counts, 1, largest_count), 0.0)
-    offsets = np.where(typical, means - scale.mean, 0.0)
-    variances = np.where(typical, np.minimum(variances, reach**2), 0.0)
-    voters = typical.sum(axis=0)
-    with np.errstate(invalid="ignore", divide="ignore"):  # a feature may have no voter
+    counts = np.where(is_typical, np.clip(counts, 1, largest_count), 0.0)
+    offsets = np.where(is_typical, means - scale.mean, 0.0)
+    variances = np.where(is_typical, np.minimum(variances, reach**2), 0.0)
+    task_counts = is_typical.sum(axis=0)
+    with np.errstate(invalid="ignore", divide="ignore"):  # All tasks may be left out for a feature.
         shift = (counts * offsets).sum(axis=0) / counts.sum(axis=0)
-        within = (counts * variances).sum(axis=0) / np.maximum(counts.sum(axis=0) - voters, 1)
-        spread = np.where(typical, (offsets - shift) ** 2, 0.0).sum(axis=0) / np.maximum(voters - 1, 1)
-        noise = np.where(typical, within / counts, 0.0).sum(axis=0) / voters
-    return Population(scale.mean + shift, within, np.maximum(spread - noise, 0.0), reach)
+        within_variance = (counts * variances).sum(axis=0) / np.maximum(counts.sum(axis=0) - task_counts, 1)
+        variance_of_means = np.where(is_typical, (offsets - shift) ** 2, 0.0).sum(axis=0) / np.maximum(
+            task_counts - 1, 1
+        )
+        sampling_variance = np.where(is_typical, within_variance / counts, 0.0).sum(axis=0) / task_counts
+    return Population(
+        scale.mean + shift, within_variance, np.maximum(variance_of_means - sampling_variance, 0.0), reach
+    )

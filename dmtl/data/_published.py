@@ -39,7 +39,7 @@ _NO_LICENCE = "No licence is stated. Cite the paper, and do not pass the file on
 
 
 class Source(NamedTuple):
-    """The published file of a data set, and whom to credit for it."""
+    """The published file of a data set, with its authors and terms of use."""
 
     name: str
     location: str
@@ -55,7 +55,7 @@ class Source(NamedTuple):
 
     @property
     def path(self) -> Path:
-        """The place of the file in the cache."""
+        """The path of the file in the cache."""
         user_cache = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache")
         cache = Path(os.environ.get("DMTL_CACHE") or user_cache / "dmtl")
         return Path(os.path.expanduser(cache), self.location.rpartition("/")[2])
@@ -86,7 +86,7 @@ class PublishedSet(Data):
 
     @abstractmethod
     def _parse(self, content: bytes) -> Pool:
-        """Return the pool of the published file."""
+        """Parse the content of the published file into a pool."""
 
     def load(self, ranks: int, seed: int) -> Pool:
         return self._parse(self._source.read())
@@ -233,14 +233,14 @@ SETS: dict[str, type[PublishedSet]] = {
 
 
 def find_source(name: str) -> Source:
-    """Return the source of a set. Raises ConfigError for another name."""
+    """Return the source of the published data set ``name``. Raises ConfigError for an unknown name."""
     if name not in SETS:
         raise unknown("downloadable data set", name, SETS)
     return SETS[name]._source
 
 
 def is_fetched(name: str) -> bool:
-    """Return whether the cache has the file of a set."""
+    """Return whether the cache has the file of the published data set ``name``."""
     return find_source(name).path.is_file()
 
 
@@ -251,21 +251,21 @@ def _read_matlab(content: bytes) -> Any:
 
 
 def _join_cells(content: bytes, features: str, targets: str) -> Pool:
-    """Return the pool of two cell arrays of MATLAB, which have a cell for each task."""
+    """Return the pool of a MATLAB file whose cell arrays ``features`` and ``targets`` have one cell for each task."""
     arrays = _read_matlab(content)
     blocks = [*arrays[features].ravel()]
     tasks = np.arange(len(blocks)).repeat([len(block) for block in blocks])
     return _make_pool(np.vstack(blocks), np.concatenate([cell.ravel() for cell in arrays[targets].ravel()]), tasks)
 
 
-def _make_pool(x: NDArray[Any], y: NDArray[Any], owners: NDArray[Any], features: Sequence[str] = ()) -> Pool:
-    """Return the pool of rows whose tasks have the numbers ``owners``. All values are rounded to single precision."""
-    numbers, task = np.unique(owners.astype(np.int64), return_inverse=True)
+def _make_pool(x: NDArray[Any], y: NDArray[Any], task_ids: NDArray[Any], features: Sequence[str] = ()) -> Pool:
+    """Return a pool whose rows belong to the tasks ``task_ids``. All values are rounded to single precision."""
+    unique_ids, task = np.unique(task_ids.astype(np.int64), return_inverse=True)
     return Pool(
         x=x.astype(np.float32).astype(np.float64, order="C"),
         y=y.astype(np.float32).astype(np.float64),
         task=task.astype(np.int64),
         group=np.arange(len(y)),
-        labels=tuple(map(str, numbers.tolist())),
+        labels=tuple(map(str, unique_ids.tolist())),
         features=tuple(features),
     )

@@ -11,9 +11,12 @@ __all__ = ["count_repeats"]
 
 
 def count_repeats(y: Vec, groups: NDArray[np.int64] | None) -> float:
-    """Return the rows for each observation of the targets ``y`` (m,), where a group with equal targets is one."""
+    """Return the mean number of rows per observation of the targets ``y`` (m,).
+
+    A group whose rows all have the same target counts as one observation, and any other row counts as one of its own.
+    """
     if groups is None or len(groups) != len(y) or (groups[1:] > groups[:-1]).all():
         return 1.0
-    _, first, members, sizes = np.unique(groups, return_index=True, return_inverse=True, return_counts=True)
-    varies = np.bincount(members, y != y[first][members]) > 0
-    return len(y) / int(np.where(varies, sizes, 1).sum())
+    _, first_rows, group_of_row, sizes = np.unique(groups, return_index=True, return_inverse=True, return_counts=True)
+    has_varying_target = np.bincount(group_of_row, y != y[first_rows][group_of_row]) > 0
+    return len(y) / int(np.where(has_varying_target, sizes, 1).sum())

@@ -1,4 +1,4 @@
-"""The mistakes with which a site spoils its own table."""
+"""A poison that imitates the mistakes with which a site corrupts its own table."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Kind = Literal["features", "targets", "columns", "codes", "other"]
 FACTOR = 1000.0
 MISSING_CODE = -9999.0
 COMMON_SEED = 0
-"""All wrong sites make the same mistake, which harms more than independent ones."""
+"""The seed of the random linear model. All poisoned sites share it, which harms more than independent mistakes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +26,7 @@ class WrongRows(Poison):
     With kind=features all features are 1,000 times too large, and with kind=targets the targets are; classes stay.
     With kind=columns the columns are in reverse order. With kind=codes a fifth of the cells holds -9999. With
     kind=other the targets follow from the features by a random linear model, with little noise.
-    The rank's messages are honest, so only the rows give it away.
+    The rank follows the protocol honestly, so it differs from the others only by its rows.
 
     Ours.
     """

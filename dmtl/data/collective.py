@@ -1,15 +1,16 @@
-"""What ranks tell each other before round 0: each process knows its own tasks, and may have no other rows.
+"""The exchange of facts about the data before round 0, when each process may hold only the rows of its own tasks.
 
 Theory of operation
 -------------------
 A process that plans a run needs a few facts about the data of the others: the names of the columns, the classes, the
-scale of the features, one Lipschitz constant. It asks for them by topic. All processes ask the same questions in the
-same order; an answer is kept, so that a later question with the same topic costs nothing. An answer that depends on no
-open question is sent ahead with another one, because all processes wait for each other in every exchange.
+scale of the features, one Lipschitz constant. It gathers them in exchanges that are named by a topic, and a process's
+contribution to an exchange is called its answer. All processes gather the same topics in the same order. The answers
+are cached, so that gathering a topic again costs nothing. An answer that depends on no pending exchange is sent early
+together with another one, because every exchange makes all processes wait for each other.
 
-A ``Collective`` connects processes, and a backend provides it. ``OwnRanks`` asks through it for one answer of each
-rank, however the ranks are divided among the processes. A rank that returns to a running network has nobody to ask, so
-``Recalled`` gives it the answers of the start.
+A ``Collective`` connects processes, and a backend provides it. ``OwnRanks`` uses it to gather one answer from each
+rank, however the ranks are divided among the processes. A rank that rejoins a running job cannot start an exchange, so
+``Recalled`` replays the answers that were recorded at the start of the run.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ __all__ = ["ROWS", "Collective", "OwnRanks", "Recalled"]
 T = TypeVar("T")
 
 ROWS = "rows"
-"""topic of the hashes of the rows"""
+"""The topic under which the ranks exchange the hashes of their rows."""
 _SAME = "Start all ranks with the same command."
 if TYPE_CHECKING:
     _VIEW = bytes
@@ -39,26 +40,26 @@ else:
 
 
 class Collective(ABC):
-    """The place of one process among all that plan the same run."""
+    """One process's communicator for collective exchanges among all processes that plan the same run."""
 
     delivers = False
-    """Whether ``deliver`` works: processes reach each other directly, and no launcher sees their messages."""
+    """Whether ``deliver`` works, because processes reach each other directly and no launcher sees the messages."""
 
     def __init__(self, rank: int, size: int) -> None:
-        """``rank`` is the number of this process, and ``size`` that of all."""
+        """Store the index ``rank`` of this process and the number ``size`` of all processes."""
         self.rank, self.size = rank, size
-        self._known: dict[str, list[bytes]] = {}
+        self._cached_answers: dict[str, list[bytes]] = {}
         self.listings: dict[tuple[str, str], Any] = {}
-        """What this process has found under a path with some settings. A second plan need not read it again."""
+        """This process's listings of data, cached by path and settings so that a second plan can reuse them."""
         self.empty_tasks = frozenset[str]()
-        """The tasks whose rows an earlier plan has all left out. The next plan gives them no rank."""
+        """The tasks that had no rows left in an earlier plan. The next plan gives them no rank."""
 
     @abstractmethod
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
-        """Return the facts of all processes; collective."""
+        """Send ``fact`` to all processes and return the facts of all, in their order. All processes must call it."""
 
     def exchange_all(self, facts: Mapping[str, bytes]) -> dict[str, list[bytes]]:
-        """Return the facts of all processes on several topics, from one exchange."""
+        """Return the facts of all processes for each of several topics, using a single exchange."""
         topics = ", ".join(facts)
         if len(facts) == 1:
             return {topics: self.exchange(topics, facts[topics])}
@@ -66,130 +67,136 @@ class Collective(ABC):
         return {topic: [answer.get(topic, b"") for answer in answers] for topic in facts}
 
     def ask(self, topic: str, fact: Callable[[], T], kind: type[T]) -> list[T]:
-        """Return what all processes answer; raise ConfigError for an answer of another kind.
+        """Gather ``fact()`` from all processes, and return the answers in the order of the processes.
 
-        ``fact`` is called for the first question with that topic only.
+        The answers are cached by topic, so ``fact`` is called only the first time. Raises ConfigError if an answer does
+        not have the type ``kind``.
         """
-        if topic not in self._known:
-            self._known[topic] = self.exchange(topic, msgspec.msgpack.encode(fact()))
-        return _decode_answers(topic, self._known[topic], kind)
+        if topic not in self._cached_answers:
+            self._cached_answers[topic] = self.exchange(topic, msgspec.msgpack.encode(fact()))
+        return _decode_answers(topic, self._cached_answers[topic], kind)
 
     def broadcast(self, topic: str, what: str, fact: Callable[[], T], silent: T, kind: type[T]) -> T:
-        """Return what two processes have worked out for all, so that no other loads the libraries for it.
+        """Return ``fact()``, which only two processes compute, so that the others need not load its libraries.
 
-        The others answer ``silent``. Raises ConfigError if the two have different things, which ``what`` names: a
-        Byzantine rank alone could invent anything.
+        The other processes send the placeholder ``silent``. Two processes compute the value because a single Byzantine
+        rank could invent anything. If their results differ, a ConfigError is raised, in which ``what`` names the value.
         """
-        other = self.size // 2
-        answers = self.ask(topic, lambda: fact() if self.rank in (0, other) else silent, kind)
-        if answers[other] != answers[0]:
-            raise ConfigError(f"ranks 0 and {other} have different {what}. {_SAME}")
+        second_rank = self.size // 2
+        answers = self.ask(topic, lambda: fact() if self.rank in (0, second_rank) else silent, kind)
+        if answers[second_rank] != answers[0]:
+            raise ConfigError(f"ranks 0 and {second_rank} have different {what}. {_SAME}")
         return answers[0]
 
     def ask_anew(self, topic: str, fact: T, kind: Any) -> list[T]:
-        """Return what all processes answer, without keeping it."""
+        """Gather ``fact`` from all processes like ``ask``, but without using or filling the cache."""
         return _decode_answers(topic, self.exchange(topic, msgspec.msgpack.encode(fact)), kind)
 
     def deliver(self, topic: str, messages: Sequence[bytes]) -> Sequence[bytes | bytearray]:
-        """Send each process its message, and return those of all processes for this one; collective."""
+        """Send ``messages[i]`` to process i, and return one message from each process. All processes must call it."""
         raise NotImplementedError
 
 
 class OwnRanks:
-    """The ranks for which this process answers, among all of a run."""
+    """The ranks that this process holds, with collective exchanges that gather one answer from each rank of the run."""
 
     def __init__(self, collective: Collective, process: NDArray[np.int64] | None = None) -> None:
-        """``process`` (n,) has the process of each rank; None: each process is the rank of its number."""
+        """``process`` (n,) holds the process of each rank. If it is None, process i holds rank i alone."""
         self._collective = collective
         self.listings = collective.listings
         self.process = np.arange(collective.size) if process is None else process
         self.size = len(self.process)
         self.ranks: tuple[int, ...] = tuple(np.flatnonzero(self.process == collective.rank).tolist())
         self.one_each = np.array_equal(self.process, np.arange(collective.size))
-        """whether each process is the rank of its number"""
+        """Whether process i holds rank i alone, for every i."""
         self.has_whole_table = False
-        """whether the reader has found that every process can read the rows of all tasks"""
-        self._known: dict[str, list[bytes]] = {}
+        """Whether the reader has found that every process can read the rows of all tasks."""
+        self._cached_answers: dict[str, list[bytes]] = {}
         self._unsent: dict[str, bytes] = {}
 
     def send_ahead(self, topic: str, fact: Callable[[int], object]) -> None:
-        """Let the answers to a later ``ask`` travel with the next exchange. All processes call it alike."""
-        if topic not in self._known and topic not in self._unsent:
+        """Queue the answers for a later ``ask``, to be sent with the next exchange. All processes must call it."""
+        if topic not in self._cached_answers and topic not in self._unsent:
             self._unsent[topic] = msgspec.msgpack.encode([msgspec.msgpack.encode(fact(rank)) for rank in self.ranks])
 
     def ask(self, topic: str, fact: Callable[[int], T], kind: type[T]) -> list[T]:
-        """Return the answers of all ranks, ``fact(rank)`` being that of an own one; collective.
+        """Gather ``fact(rank)`` from all ranks, and return the answers in rank order. All processes must call it.
 
-        ``fact`` is called for the first question with that topic only.
-        Raises ConfigError for an answer of another kind.
+        The answers are cached by topic, so ``fact`` is called only the first time, and only for the ranks of this
+        process. Raises ConfigError if an answer does not have the type ``kind``.
         """
-        if topic not in self._known:
+        if topic not in self._cached_answers:
             self.send_ahead(topic, fact)
             facts = {topic: self._unsent[topic]} | self._unsent  # An error names the first topic.
             self._unsent = {}
-            for name, answers in self._collective.exchange_all(facts).items():
-                self._known[name] = self._order_by_rank(_decode_answers(name, answers, list[_VIEW]))
-        return _decode_answers(topic, self._known[topic], kind)
+            for sent_topic, answers in self._collective.exchange_all(facts).items():
+                self._cached_answers[sent_topic] = self._order_by_rank(
+                    _decode_answers(sent_topic, answers, list[_VIEW])
+                )
+        return _decode_answers(topic, self._cached_answers[topic], kind)
 
-    def _order_by_rank(self, by_process: Sequence[Sequence[bytes]]) -> list[bytes]:
-        if [len(answers) for answers in by_process] != np.bincount(self.process).tolist():
+    def _order_by_rank(self, answers_by_process: Sequence[Sequence[bytes]]) -> list[bytes]:
+        """Rearrange each process's list of answers into one list in rank order."""
+        if [len(answers) for answers in answers_by_process] != np.bincount(self.process).tolist():
             raise ConfigError(f"the processes differ in the number of ranks. {_SAME}")
-        waiting = [iter(answers) for answers in by_process]
-        return [next(waiting[process]) for process in self.process.tolist()]
+        iterators = [iter(answers) for answers in answers_by_process]
+        return [next(iterators[process]) for process in self.process.tolist()]
 
     def send_numbers_ahead(self, topic: str, fact: Callable[[int], Sequence[Vec]]) -> None:
-        """Do what ``send_ahead`` does, for a later ``ask_numbers``."""
+        """Queue the arrays for a later ``ask_numbers``, to be sent with the next exchange."""
         self.send_ahead(topic, lambda rank: _encode_numbers(fact(rank)))
 
     def ask_numbers(self, topic: str, fact: Callable[[int], Sequence[Vec]]) -> list[list[Vec]]:
-        """Return read-only arrays of all ranks, as many and as long on each; raise ConfigError for others."""
+        """Gather a list of read-only arrays from each rank; raise ConfigError if their numbers or lengths differ."""
         answers = self.ask(topic, lambda rank: _encode_numbers(fact(rank)), list[_VIEW])
-        own = self.ranks[0]
+        local_rank = self.ranks[0]
         lengths = [[len(part) for part in answer] for answer in answers]
-        for other, their_lengths in enumerate(lengths):
-            if their_lengths != lengths[own]:
+        for other_rank, rank_lengths in enumerate(lengths):
+            if rank_lengths != lengths[local_rank]:
                 raise ConfigError(
-                    f"ranks {other} and {own} differ in the size of their {topic.partition(',')[0]}. Give all ranks "
-                    f"data with the same columns and classes."
+                    f"ranks {other_rank} and {local_rank} differ in the size of their {topic.partition(',')[0]}. "
+                    f"Give all ranks data with the same columns and classes."
                 )
         return [[np.frombuffer(part, np.float64) for part in answer] for answer in answers]
 
     @property
     def collective(self) -> Collective:
-        """The processes that hold the ranks."""
+        """The communicator of the processes that hold the ranks."""
         return self._collective
 
     def has_answers(self, topic: str) -> bool:
-        """Return whether ``ask`` would answer without an exchange."""
-        return topic in self._known
+        """Return whether the answers for a topic are cached, so that ``ask`` needs no exchange."""
+        return topic in self._cached_answers
 
     def assume(self, topic: str, fact: object) -> None:
-        """Note an answer that all ranks are known to give, so that asking for it costs nothing."""
-        self._known[topic] = [msgspec.msgpack.encode(fact)] * self.size
+        """Cache ``fact`` as every rank's answer for a topic, so that ``ask`` needs no exchange."""
+        self._cached_answers[topic] = [msgspec.msgpack.encode(fact)] * self.size
 
     def single(self) -> Collective:
-        """Return the collective of a process that has one rank, whose answers are kept here."""
+        """Return a ``Collective`` for a process with a single rank, which caches its answers in this object."""
         return _Single(self)
 
     def answers(self) -> bytes:
-        """Return all answers so far, for ``Recalled``."""
-        return msgspec.msgpack.encode((self.size, self._known))
+        """Return all cached answers in the serialised form that ``Recalled`` reads."""
+        return msgspec.msgpack.encode((self.size, self._cached_answers))
 
 
 class _Single(Collective):
-    def __init__(self, own: OwnRanks) -> None:
-        super().__init__(own.ranks[0], own.size)
-        self._own = own
+    """A ``Collective`` that forwards its exchanges to the ``OwnRanks`` of a process with a single rank."""
+
+    def __init__(self, own_ranks: OwnRanks) -> None:
+        super().__init__(own_ranks.ranks[0], own_ranks.size)
+        self._own = own_ranks
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
         return self._own.ask(topic, lambda _: fact, bytes)
 
 
 class Recalled(Collective):
-    """One rank that gets the answers which all ranks gave at the start of their run."""
+    """A ``Collective`` for a rejoining rank, which replays the answers that all ranks gave at the start of the run."""
 
     def __init__(self, answers: bytes, rank: int) -> None:
-        """``answers`` are those of ``OwnRanks``; raise ResultsError if they are damaged."""
+        """Decode the result of ``OwnRanks.answers``; raise ResultsError if it is damaged."""
         try:
             size, self._answers = msgspec.msgpack.decode(answers, type=tuple[int, dict[str, list[bytes]]])
         except msgspec.DecodeError as error:
@@ -199,7 +206,7 @@ class Recalled(Collective):
         super().__init__(rank, size)
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
-        """Return the answers of the start; raise ConfigError if this rank has other rows or settings now."""
+        """Return the recorded answers; raise ConfigError if this rank's rows or settings have changed since."""
         answers = [msgspec.msgpack.encode([answer]) for answer in self._answers.get(topic, ())]
         # Only the hash must be the same: computed numbers may differ in their last bits on another machine.
         if len(answers) != self.size or (topic == ROWS and answers[self.rank] != fact):
@@ -210,11 +217,11 @@ class Recalled(Collective):
         return answers
 
     def exchange_all(self, facts: Mapping[str, bytes]) -> dict[str, list[bytes]]:
-        """Return the answers of the start, which are kept by topic."""
+        """Return the recorded answers for each topic."""
         return {topic: self.exchange(topic, fact) for topic, fact in facts.items()}
 
     def broadcast(self, topic: str, what: str, fact: Callable[[], T], silent: T, kind: type[T]) -> T:
-        """Work it out here."""
+        """Return ``fact()``, computed in this process."""
         return fact()
 
 
@@ -224,10 +231,10 @@ def _encode_numbers(arrays: Sequence[Vec]) -> list[bytes]:
 
 def _decode_answers(topic: str, answers: Sequence[bytes], kind: type[T]) -> list[T]:
     decoder = msgspec.msgpack.Decoder(kind)
-    decoded = list[T]()
+    values = list[T]()
     for rank, content in enumerate(answers):
         try:
-            decoded.append(decoder.decode(content))
+            values.append(decoder.decode(content))
         except msgspec.DecodeError as error:
             raise ConfigError(f"rank {rank} says nothing intelligible about its {topic}: {error}.") from None
-    return decoded
+    return values

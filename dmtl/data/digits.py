@@ -16,12 +16,12 @@ from dmtl.data.split import spread_out
 __all__ = ["Digits", "DigitsOneVsRest"]
 
 SHARE = 179
-"""1797 images among ten tasks"""
+"""The number of images that each task can have if 1797 are divided among ten tasks."""
 
 
 def _read(source: str) -> tuple[Mat, Vec]:
-    """Return (1797, 64) pixels in [0, 1] and (1797,) digits."""
-    # read from its file: importing scikit-learn takes a second on each rank, this a tenth
+    """Return the pixels (1797, 64) in [0, 1] and the digits (1797,). ``source`` names the data set in errors."""
+    # Reading the file directly takes a tenth of a second, whereas importing scikit-learn takes one on each rank.
     path = installed_file(source, "scikit-learn", "sklearn", "datasets/data/digits.csv.gz")
     table = np.loadtxt(path, delimiter=",")
     return table[:, :-1] / 16, table[:, -1].copy()
@@ -63,16 +63,16 @@ class DigitsOneVsRest(Data):
     def load(self, ranks: int, seed: int) -> Pool:
         x, digit = _read("digits-one-vs-rest")
         rng = stream(seed, Purpose.DATA)
-        drawn = spread_out(digit, rng)[: 10 * self.rows or None]
-        dealt = drawn[np.argsort(digit[drawn], kind="stable")]
+        sample = spread_out(digit, rng)[: 10 * self.rows or None]
+        rows_by_digit = sample[np.argsort(digit[sample], kind="stable")]
         task = np.empty(len(digit), dtype=np.int64)
-        task[dealt] = np.arange(len(dealt)) % 10
-        kept = np.sort(dealt)
+        task[rows_by_digit] = np.arange(len(rows_by_digit)) % 10
+        rows = np.sort(rows_by_digit)
         return Pool(
-            x=x[kept],
-            y=(digit[kept] == task[kept]).astype(np.float64),
-            task=task[kept],
-            group=kept,
+            x=x[rows],
+            y=(digit[rows] == task[rows]).astype(np.float64),
+            task=task[rows],
+            group=rows,
             classes=2,
             labels=tuple(str(c) for c in range(10)),
         )

@@ -1,6 +1,7 @@
 """Explicit feature maps of kernels, with which linear methods learn non-linear functions.
 
-An exact kernel method needs the rows of all ranks. A map into finitely many features, drawn before round 0, needs none.
+An exact kernel method needs the rows of all ranks. A map into finitely many features is drawn before round 0 and needs
+no rows at all.
 """
 
 from __future__ import annotations
@@ -23,15 +24,16 @@ from dmtl.data.pool import Dataset, FeatureMap
 __all__ = ["MOST", "RBF", "Polynomial", "check_count", "mapped"]
 
 MOST = 20_000
-"""largest number of polynomial features"""
+"""The largest number of features that a feature map may make."""
 
 
-def mapped(data: Dataset, rows: Callable[[Mat], Mat]) -> Dataset:
-    """Apply a map of rows to a rank's training, held-out and test rows.
+def mapped(data: Dataset, transform: Callable[[Mat], Mat]) -> Dataset:
+    """Apply ``transform`` to the features of a rank's training, held-out and test rows.
 
-    Targets and halves stay. The generating parameters belong to the old features and are dropped.
+    The targets and the two halves of the training rows are unchanged. The generating parameters belong to the old
+    features and are dropped.
     """
-    x, held_x, test_x = (rows(part) for part in (data.x, data.held_x, data.test_x))
+    x, held_x, test_x = (transform(part) for part in (data.x, data.held_x, data.test_x))
     return replace(data, x=x, held_x=held_x, test_x=test_x, truth=None)
 
 
@@ -84,7 +86,7 @@ def _waves(frequencies: Mat, x: Mat) -> Mat:
 
 
 def check_count(name: str, count: int, setting: str) -> None:
-    """Raise ConfigError where a map makes too many features; ``setting`` sets their number."""
+    """Raise ConfigError if the map ``name`` makes too many features. The message advises lowering ``setting``."""
     if count > MOST:
         raise ConfigError(f"{name!r} makes {count:,} features, more than {MOST:,}. Lower {setting}.")
 
@@ -97,10 +99,10 @@ def _independent(count: int, columns: int, rng: np.random.Generator) -> Mat:
 def _orthogonal(count: int, columns: int, rng: np.random.Generator) -> Mat:
     """Draw Gaussian vectors (count, columns), orthogonal to each other within each block of ``columns``."""
     blocks = []
-    for first in range(0, count, columns):
-        size = min(columns, count - first)
+    for start in range(0, count, columns):
+        size = min(columns, count - start)
         q, r = np.linalg.qr(rng.standard_normal((columns, size)))
-        # the signs make q uniform among all rotations, independent of the sign convention of the factorisation
+        # The signs make q uniform among all rotations, whatever the sign convention of the factorisation.
         directions = (q * np.where(np.diag(r) < 0, -1.0, 1.0)).T
         blocks.append(directions * np.sqrt(rng.chisquare(columns, size))[:, None])
     return np.concatenate(blocks)
@@ -132,22 +134,25 @@ class Polynomial(FeatureMap):
 
     def drawn(self, columns: int, seed: int) -> Callable[[Mat], Mat]:
         """Return the map of rows (m, columns) to products; raise ConfigError if there are more than 20 000."""
-        factors = columns + (self.offset > 0)
-        count = comb(factors + self.degree - 1, self.degree)
+        factor_count = columns + (self.offset > 0)
+        count = comb(factor_count + self.degree - 1, self.degree)
         if count > MOST:
             raise ConfigError(
                 f"'polynomial' with degree={self.degree} makes {count} features of {columns}, more than {MOST}. "
                 f"Lower the degree, or use rbf, whose count sets the number of features."
             )
-        chosen = list(combinations_with_replacement(range(factors), self.degree))
-        orders = [factorial(self.degree) / prod(map(factorial, Counter(each).values())) for each in chosen]
-        return partial(_products, np.array(chosen), np.sqrt(orders), sqrt(self.offset))
+        monomials = list(combinations_with_replacement(range(factor_count), self.degree))
+        multiplicities = [
+            factorial(self.degree) / prod(map(factorial, Counter(monomial).values())) for monomial in monomials
+        ]
+        return partial(_products, np.array(monomials), np.sqrt(multiplicities), sqrt(self.offset))
 
 
-def _products(chosen: NDArray[np.int64], weights: Vec, constant: float, x: Mat) -> Mat:
-    wide = x.astype(np.float64, copy=False)
-    factors = np.column_stack([wide, np.full(len(x), constant)])  # the last is used only if it is not 0
-    monomials: Mat = factors[:, chosen[:, 0]] * weights
-    for columns in chosen.T[1:]:
+def _products(factor_indices: NDArray[np.int64], weights: Vec, constant: float, x: Mat) -> Mat:
+    """Return weighted products of the columns of ``x``, one for each row of ``factor_indices`` (q, degree)."""
+    x_double = x.astype(np.float64, copy=False)
+    factors = np.column_stack([x_double, np.full(len(x), constant)])  # The constant is used only if it is not 0.
+    monomials: Mat = factors[:, factor_indices[:, 0]] * weights
+    for columns in factor_indices.T[1:]:
         monomials *= factors[:, columns]
     return monomials

@@ -153,10 +153,19 @@ class File(Data):
         for key in ("min_count", "min_groups"):
             if getattr(self, key) < 0:
                 raise ConfigError(f"'file' has {key}={getattr(self, key)}. It is a whole number of at least 0.")
-        named = [*name_list(self.target), self.task, self.group, self.test or "test", self.row_weights, self.exposure]
-        named = [name for name in (*named, self.trials) if name not in ("", NONE)]
-        if len(set(named)) < len(named):
-            raise ConfigError(f"'file' has the same name twice among {', '.join(named)}. Name different columns.")
+        column_names = [
+            *name_list(self.target),
+            self.task,
+            self.group,
+            self.test or "test",
+            self.row_weights,
+            self.exposure,
+        ]
+        column_names = [name for name in (*column_names, self.trials) if name not in ("", NONE)]
+        if len(set(column_names)) < len(column_names):
+            raise ConfigError(
+                f"'file' has the same name twice among {', '.join(column_names)}. Name different columns."
+            )
 
     def load(self, ranks: int, seed: int) -> Pool:
         return self._load(ranks, self.reading, self._asked)
@@ -164,25 +173,29 @@ class File(Data):
     def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
         return self._load_ranks(own, arranged, self.reading, self._asked)
 
-    def _load(self, ranks: int, how: Reading, asked: Asked) -> Pool:
-        files, notes = self._list_files(ranks, how)
+    def _load(self, ranks: int, options: Reading, target_options: Asked) -> Pool:
+        files, notes = self._list_files(ranks, options)
 
         def read_tables(settings: Reading) -> list[Table]:
             tables = [read_task(name, number, file, settings) for number, (name, file) in enumerate(files.items())]
             return tables or read(self.place(0), settings)
 
         gate = Gate(max(self._min_count, 1) if files else 1)
-        pool = pooled(Sources(read_tables, gate=gate), how, asked, self.least)
+        pool = pooled(Sources(read_tables, gate=gate), options, target_options, self.least)
         return replace(pool, notes=(*notes, *pool.notes))
 
     def _load_ranks(
-        self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]], how: Reading, asked: Asked
+        self,
+        own_ranks: OwnRanks,
+        assign_tasks: Callable[[tuple[str, ...]], list[str]],
+        options: Reading,
+        target_options: Asked,
     ) -> Pool:
-        return own_pool(self.path, self.place, own, arranged, how, asked, self._min_count)
+        return own_pool(self.path, self.place, own_ranks, assign_tasks, options, target_options, self._min_count)
 
     @property
     def splits(self) -> bool:
-        """False also where a row belongs to several tasks."""
+        """Whether each rank can read its own rows alone. It cannot, for example, if a row belongs to several tasks."""
         path = self.place(0)
         if self.guessed and suffix(path) in (".svm", ".libsvm"):
             return False
@@ -194,21 +207,21 @@ class File(Data):
 
     @property
     def reading(self) -> Reading:
-        """The settings as the readers take them."""
+        """The settings of this source, converted to the options of the table readers."""
         rules = FormerRules() if self.guessed or self.by_type else Rules()
         clean = rules.clean
 
-        def names(joined: str) -> tuple[str, ...]:
-            return tuple(map(clean, name_list(joined)))
+        def split_names(name_text: str) -> tuple[str, ...]:
+            return tuple(map(clean, name_list(name_text)))
 
-        how = Reading(
+        options = Reading(
             task=clean(self.task),
-            targets=names(self.target),
+            targets=split_names(self.target),
             group=clean(self.group),
             test=clean(self.test),
-            drop=names(self.drop),
-            text=names(self.text),
-            gaps=names(self.gaps),
+            drop=split_names(self.drop),
+            text=split_names(self.text),
+            gaps=split_names(self.gaps),
             encoding=self.encoding,
             decimal={"point": ".", "comma": ","}.get(self.decimal, ""),
             header=self.header,
@@ -230,31 +243,32 @@ class File(Data):
             by_codes=self.by_codes and rules.has_schema,
             labelled=self.labelled,
         )
-        return read_by_formula(how, parse_formula(self.formula)) if self.formula else how
+        return read_by_formula(options, parse_formula(self.formula)) if self.formula else options
 
     def files(self, ranks: int) -> tuple[dict[str, Path], list[str]]:
-        """Return the file of each task, in order, and notes on other files; none where one source has all tasks."""
+        """Return the file of each task, in order, and notes on other files. There are none for a single table."""
         return self._list_files(ranks, self.reading)
 
-    def _list_files(self, ranks: int, how: Reading) -> tuple[dict[str, Path], list[str]]:
+    def _list_files(self, ranks: int, options: Reading) -> tuple[dict[str, Path], list[str]]:
         if "{rank}" in self.path:
             return {str(rank): self.place(rank) for rank in range(ranks)}, []
-        files, notes = files_of(self.place(0), how)
+        files, notes = files_of(self.place(0), options)
         order = sorted(files, key=lambda name: files[name].name if self.by_type else name_order(name))
         return {name: files[name] for name in order}, notes
 
     def place(self, rank: int) -> Path:
-        """Return the path for a rank; {task} stays in it."""
+        """Return the path with {rank} and {host} filled in for a rank. {task} is left in it."""
         return Path(self.path.replace("{rank}", str(rank)).replace("{host}", socket.gethostname())).expanduser()
 
     @property
     def _min_count(self) -> int:
-        """The minimum count; 0 if it depends on whether all ranks find the same files."""
+        """The minimum count for disclosure control, or 0 if it depends on whether all ranks find the same files."""
         has_pattern = any(field in self.path for field in ("{rank}", "{host}", "{task}"))
         return self.min_count or (MIN_COUNT if has_pattern else 0)
 
     @property
     def _auto_kind(self) -> bool:
+        """Whether the settings leave open whether the targets are classes or quantities."""
         return self.target_kind in ("auto", "scales") and self.classes < 0
 
     @property
@@ -264,49 +278,50 @@ class File(Data):
 
 
 def read_for_loss(source: File, task: str, loss: str = "") -> Data:
-    """Return a source for the task that a setting names, whose ``loss`` decides on the kind of the targets.
+    """Return a source that reads the targets as the classes or quantities that the model's loss needs.
 
-    The loss is empty if the task takes both kinds, and in runs of earlier formats.
+    ``task`` is the name of the task component, and ``loss`` that of its loss. ``loss`` is empty if the task takes both
+    kinds of targets, and in runs of earlier formats.
     """
-    asked = source._asked
-    if source._auto_kind and not asked.numbers:
+    target_options = source._asked
+    if source._auto_kind and not target_options.numbers:
         if task in COUNT_LOSSES or loss in NUMBER_LOSSES:
-            asked = asked._replace(kind="numbers")
-        elif loss in CLASS_LOSSES and not (source.trials or source.formula):  # These may make shares of successes.
-            asked = asked._replace(kind="classes")
+            target_options = target_options._replace(kind="numbers")
+        elif loss in CLASS_LOSSES and not (source.trials or source.formula):  # These may yield success rates.
+            target_options = target_options._replace(kind="classes")
         elif loss in SQUARED_LOSSES:
-            asked = asked._replace(only_two_classes=True)
-    return _Adapted(source, source.reading._replace(loss=task), asked)
+            target_options = target_options._replace(only_two_classes=True)
+    return _Adapted(source, source.reading._replace(loss=task), target_options)
 
 
 def keep_stored_type(source: Data) -> Data | None:
-    """Return a source whose arrays of features keep the type of their file; None if it reads in a way of its own."""
+    """Return a source whose features keep their file's dtype, or None for a source that reads in its own way."""
     if type(source) is File:
         source = _Adapted(source, source.reading, source._asked)
     return replace(source, how=source.how._replace(keeps_type=True)) if isinstance(source, _Adapted) else None
 
 
 def continue_schema(source: File, schema: Schema, classes: tuple[str, ...]) -> Data:
-    """Return a source with the columns, categories and classes of an earlier run."""
-    how = follow_schema(source.reading, schema)
+    """Return a source that reads its file with the columns, categories and classes of an earlier run."""
+    options = follow_schema(source.reading, schema)
     if schema.formula:
-        how = read_by_formula(how, parse_formula(schema.formula.text))
-    how = how._replace(
+        options = read_by_formula(options, parse_formula(schema.formula.text))
+    options = options._replace(
         stored=schema,
-        trials=how.trials or schema.trials,
-        group=how.group or (NONE if "group" in schema.columns else ""),
-        test=how.test or (NONE if "test" in schema.columns else ""),
+        trials=options.trials or schema.trials,
+        group=options.group or (NONE if "group" in schema.columns else ""),
+        test=options.test or (NONE if "test" in schema.columns else ""),
         min_groups=0,
-        bare_gaps=how.bare_gaps and not schema.has_bare_category and (schema.bare_gaps or "NA" not in classes),
-        model_names=dict.fromkeys(how.targets, classes),
-        names=(*how.names, *(how.targets if classes else ())),
+        bare_gaps=options.bare_gaps and not schema.has_bare_category and (schema.bare_gaps or "NA" not in classes),
+        model_names=dict.fromkeys(options.targets, classes),
+        names=(*options.names, *(options.targets if classes else ())),
     )
-    return _Adapted(source, how, source._asked._replace(kind="classes" if classes else "numbers", stored=classes))
+    return _Adapted(source, options, source._asked._replace(kind="classes" if classes else "numbers", stored=classes))
 
 
 @dataclass(frozen=True)
 class _Adapted(Data):
-    """A file that is read with what a run knows beyond the file's own settings."""
+    """A ``File`` that is read with the run's adjusted options: ``how`` for tables, and ``asked`` for targets."""
 
     own: ClassVar[bool] = True
 

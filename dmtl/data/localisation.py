@@ -54,39 +54,39 @@ class Localisation(Data):
 
     def load(self, ranks: int, seed: int) -> Pool:
         check_size("localisation", ranks, self.rows + self.test, 4)
-        positions, targets, noisy = self.places(ranks, seed), self.targets(ranks, seed), self._noisy(ranks, seed)
-        drawn = [self._measure(k, positions[k], targets[k], bool(noisy[k]), seed) for k in range(ranks)]
-        each = self.rows + self.test
+        positions, targets, is_noisy = self.places(ranks, seed), self.targets(ranks, seed), self._noisy(ranks, seed)
+        measurements = [self._measure(k, positions[k], targets[k], bool(is_noisy[k]), seed) for k in range(ranks)]
+        rows_per_rank = self.rows + self.test
         return Pool(
-            x=np.concatenate([x for x, _ in drawn]),
-            y=np.concatenate([y for _, y in drawn]),
-            task=np.repeat(np.arange(ranks), each),
-            group=np.arange(ranks * each),
-            test=np.tile(np.arange(each) >= self.rows, ranks),
+            x=np.concatenate([x for x, _ in measurements]),
+            y=np.concatenate([y for _, y in measurements]),
+            task=np.repeat(np.arange(ranks), rows_per_rank),
+            group=np.arange(ranks * rows_per_rank),
+            test=np.tile(np.arange(rows_per_rank) >= self.rows, ranks),
         )
 
     def places(self, ranks: int, seed: int) -> Mat:
-        """Return (ranks, 2) the positions of the sensors."""
+        """Return the positions (ranks, 2) of the sensors."""
         return np.array([place(rank, self.side, seed) for rank in range(ranks)])
 
     def targets(self, ranks: int, seed: int) -> Mat:
-        """Return (ranks, 2) the position of each rank's target."""
+        """Return the position (ranks, 2) of each rank's target."""
         corners = np.array(CORNERS) + stream(seed, Purpose.DATA).uniform(0.0, 1.0, (len(CORNERS), 2))
         targets: Mat = corners[np.arange(ranks) * len(CORNERS) // ranks]
         return targets
 
     def _noisy(self, ranks: int, seed: int) -> Mask:
-        """Return (ranks,) whether a rank has noisy bearings."""
+        """Return a mask (ranks,) of the ranks with noisy bearings."""
         order = stream(seed, Purpose.DATA, round=1).permutation(ranks)
-        noisy: Mask = order < round(self.noisy * ranks)
-        return noisy
+        is_noisy: Mask = order < round(self.noisy * ranks)
+        return is_noisy
 
-    def _measure(self, rank: int, x: Vec, target: Vec, noisy: bool, seed: int) -> tuple[Mat, Vec]:
-        """Draw the rows (m, 4) and distances (m,) of one rank."""
+    def _measure(self, rank: int, x: Vec, target: Vec, is_noisy: bool, seed: int) -> tuple[Mat, Vec]:
+        """Draw the features (m, 4) and distances (m,) of one rank, whose sensor is at ``x``."""
         rng = stream(seed, Purpose.DATA, rank)
         bearing_noise, distance_noise = rng.uniform(0.01, 0.02), rng.uniform(0.1, 0.2)
         draws = rng.standard_normal((self.rows + self.test, 2))
         e = (target - x) / np.linalg.norm(target - x)
-        u = e + (0.1 if noisy else bearing_noise) * draws[:, :1]
+        u = e + (0.1 if is_noisy else bearing_noise) * draws[:, :1]
         d: Vec = u @ (target - x) + distance_noise * draws[:, 1]
         return np.column_stack([u, np.broadcast_to(x, u.shape)]), d

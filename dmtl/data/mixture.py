@@ -20,11 +20,11 @@ class Recipe(NamedTuple):
     """The parameters that generate the rows of a mixture."""
 
     rows: NDArray[np.int64]
-    """(T,) training rows of each task"""
+    """The number (T,) of training rows of each task."""
     shares: Mat
-    """(T, M) pi, the shares of the components in each task"""
+    """The shares pi (T, M) of the components in each task."""
     components: Mat
-    """(M, p) theta"""
+    """The weights theta (M, p) of the components."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,9 +60,9 @@ class Mixture(Data):
     """test rows of each task, in addition to its training rows"""
 
     def __post_init__(self) -> None:
-        for name, least in (("tasks", 0), ("components", 1), ("features", 1), ("test_rows", 1)):
-            if getattr(self, name) < least:
-                raise ConfigError(f"'mixture' has {name}={getattr(self, name)}. {name} is at least {least}.")
+        for name, minimum in (("tasks", 0), ("components", 1), ("features", 1), ("test_rows", 1)):
+            if getattr(self, name) < minimum:
+                raise ConfigError(f"'mixture' has {name}={getattr(self, name)}. {name} is at least {minimum}.")
         if not 0 < self.alpha < np.inf:
             raise ConfigError(f"'mixture' has alpha={self.alpha}. alpha is the concentration, above 0.")
         if not 0 <= self.noise < np.inf:
@@ -73,34 +73,34 @@ class Mixture(Data):
         return self._recipe(self.tasks or ranks, stream(seed, Purpose.DATA))
 
     def load(self, ranks: int, seed: int) -> Pool:
-        count, rng = self.tasks or ranks, stream(seed, Purpose.DATA)
-        check_size("mixture", max(count, self.features), self.components)
-        recipe = self._recipe(count, rng)
-        m = int(recipe.rows.sum()) + count * self.test_rows
+        task_count, rng = self.tasks or ranks, stream(seed, Purpose.DATA)
+        check_size("mixture", max(task_count, self.features), self.components)
+        recipe = self._recipe(task_count, rng)
+        m = int(recipe.rows.sum()) + task_count * self.test_rows
         check_size("mixture", m, self.features)
-        x, y, test = np.empty((m, self.features)), np.empty(m), np.zeros(m, dtype=np.bool_)
-        at = 0
-        for t, train in enumerate(recipe.rows):
-            for size, tested in ((int(train), False), (self.test_rows, True)):
-                x[at : at + size], y[at : at + size] = self._rows(recipe, t, size, rng)
-                test[at : at + size] = tested
-                at += size
-        task = np.repeat(np.arange(count), recipe.rows + self.test_rows)
-        return Pool(x, y, task, group=np.arange(m), classes=2, test=test)
+        x, y, is_test = np.empty((m, self.features)), np.empty(m), np.zeros(m, dtype=np.bool_)
+        start = 0
+        for t, training_count in enumerate(recipe.rows):
+            for size, is_test_block in ((int(training_count), False), (self.test_rows, True)):
+                x[start : start + size], y[start : start + size] = self._rows(recipe, t, size, rng)
+                is_test[start : start + size] = is_test_block
+                start += size
+        task = np.repeat(np.arange(task_count), recipe.rows + self.test_rows)
+        return Pool(x, y, task, group=np.arange(m), classes=2, test=is_test)
 
-    def _recipe(self, count: int, rng: np.random.Generator) -> Recipe:
-        rows = np.minimum(50 + rng.lognormal(4, 2, count).astype(np.int64), 1000)
-        shares = np.stack([rng.dirichlet(np.full(self.components, self.alpha)) for _ in range(count)])
+    def _recipe(self, task_count: int, rng: np.random.Generator) -> Recipe:
+        rows = np.minimum(50 + rng.lognormal(4, 2, task_count).astype(np.int64), 1000)
+        shares = np.stack([rng.dirichlet(np.full(self.components, self.alpha)) for _ in range(task_count)])
         return Recipe(rows, shares, rng.uniform(-1, 1, (self.components, self.features)))
 
     def _rows(self, recipe: Recipe, t: int, size: int, rng: np.random.Generator) -> tuple[Mat, Vec]:
         """Draw the features (size, p) and labels (size,) of task ``t``, shuffled."""
         counts = rng.multinomial(size, recipe.shares[t])
         x = rng.uniform(-1, 1, (size, self.features))
-        ones: list[Mask] = []
+        labels: list[Mask] = []
         parts = np.split(x, np.cumsum(counts)[:-1])
         for part, theta in zip(parts, recipe.components, strict=True):
-            # the sigmoid is above a half where its argument is above 0
-            ones.append(part @ theta + rng.normal(scale=self.noise, size=len(part)) > 0)
+            # The sigmoid is above one half where its argument is above 0.
+            labels.append(part @ theta + rng.normal(scale=self.noise, size=len(part)) > 0)
         order = rng.permutation(size)
-        return x[order], np.concatenate(ones)[order].astype(np.float64)
+        return x[order], np.concatenate(labels)[order].astype(np.float64)

@@ -13,7 +13,7 @@ __all__ = ["installed_file", "missing", "optional_module"]
 
 
 def missing(source: str, package: str, extra: str = "data") -> ConfigError:
-    """Return the error for data whose package is not installed."""
+    """Return the error for a data source whose package is not installed."""
     return ConfigError(f"data {source!r} needs {package}: pip install 'dmtl[{extra}]'.")
 
 
@@ -26,7 +26,7 @@ def optional_module(source: str, package: str, name: str, extra: str = "data") -
 
 
 def installed_file(source: str, package: str, name: str, path: str) -> Path:
-    """Return a file of the installed package ``name``, without importing the package, which may take a second."""
+    """Return the path of a file in the installed package ``name``, without the import, which may take a second."""
     spec = find_spec(name)
     if spec is None or not spec.submodule_search_locations:
         raise missing(source, package)

@@ -1,4 +1,4 @@
-"""Partitions: the division of a pool's rows among the ranks. Whole groups move, so no recording is on two ranks."""
+"""Partitions, which divide a pool's rows among the ranks. A group, such as a recording, stays on one rank."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ __all__ = ["IID", "Dirichlet", "DirichletGroups", "Natural", "QuantitySkew", "Sh
 
 Rows = NDArray[np.int64]
 DRAWS = 100
-"""largest number of Dirichlet draws until no rank has too few rows"""
+"""The largest number of attempts to draw a Dirichlet partition in which no rank has too few rows."""
 
 
 class MoreTasksError(ConfigError):
-    """There are more tasks than ranks, which several tasks in one process can mend."""
+    """There are more tasks than ranks. The caller can resolve this by running several tasks in one process."""
 
     def __init__(self, message: str, tasks: int) -> None:
         super().__init__(message)
@@ -32,47 +32,48 @@ class MoreTasksError(ConfigError):
 
 def check_count(tasks: int, ranks: int) -> None:
     """Raise ConfigError unless there are as many ranks as tasks."""
-    fix = f"Give --tasks 0-{ranks - 1}, or start {tasks} ranks."
+    advice = f"Give --tasks 0-{ranks - 1}, or start {tasks} ranks."
     if tasks < ranks:
-        fix = f"Start {tasks} {'rank' if tasks == 1 else 'ranks'}, or choose --partition iid, dirichlet or shards."
+        advice = f"Start {tasks} {'rank' if tasks == 1 else 'ranks'}, or choose --partition iid, dirichlet or shards."
     if tasks != ranks:
-        have = f"{tasks} {'task' if tasks == 1 else 'tasks'}"
-        message = f"data has {have} and there {'is 1 rank' if ranks == 1 else f'are {ranks} ranks'}. {fix}"
+        task_phrase = f"{tasks} {'task' if tasks == 1 else 'tasks'}"
+        message = f"data has {task_phrase} and there {'is 1 rank' if ranks == 1 else f'are {ranks} ranks'}. {advice}"
         raise MoreTasksError(message, tasks) if tasks > ranks else ConfigError(message)
 
 
 def _groups(pool: Pool) -> tuple[list[Rows], Vec]:
     """Return the rows of each group, ascending, and the target of each group's first row."""
-    _, first, inverse = np.unique(pool.group, return_index=True, return_inverse=True)
-    order = np.argsort(inverse, kind="stable")
-    ends = np.cumsum(np.bincount(inverse))
-    return [order[start:end] for start, end in pairwise([0, *ends.tolist()])], pool.y[first]
+    _, first_rows, group_of_row = np.unique(pool.group, return_index=True, return_inverse=True)
+    order = np.argsort(group_of_row, kind="stable")
+    ends = np.cumsum(np.bincount(group_of_row))
+    return [order[start:end] for start, end in pairwise([0, *ends.tolist()])], pool.y[first_rows]
 
 
-def _collect(groups: list[Rows], shares: Sequence[Rows]) -> list[Rows]:
-    """Return the rows of each rank, ascending, from the numbers of its groups."""
-    return [np.sort(np.concatenate([groups[g] for g in share])) for share in shares]
+def _collect(groups: list[Rows], groups_by_rank: Sequence[Rows]) -> list[Rows]:
+    """Return the rows of each rank, ascending, given the rows of each group and the groups of each rank."""
+    return [np.sort(np.concatenate([groups[g] for g in group_indices])) for group_indices in groups_by_rank]
 
 
 def _group_by_owner(owner: Rows, ranks: int) -> list[Rows]:
-    """Return the numbers of each rank's groups from the rank of each group."""
+    """Return the indices that belong to each rank, given the rank ``owner`` of each index."""
     return np.split(np.argsort(owner, kind="stable"), np.cumsum(np.bincount(owner, minlength=ranks))[:-1])
 
 
-def _check_enough(name: str, groups: int, needed: int, fix: str) -> None:
-    """Raise ConfigError if there are too few groups."""
-    if groups < needed:
+def _check_enough(name: str, group_count: int, min_groups: int, advice: str) -> None:
+    """Raise ConfigError if the partition ``name`` has too few groups of rows to fill all ranks."""
+    if group_count < min_groups:
         raise ConfigError(
-            f"partition {name!r} needs {needed} groups of rows and the data have {groups}: a rank would be empty. {fix}"
+            f"partition {name!r} needs {min_groups} groups of rows and the data have {group_count}: "
+            f"a rank would be empty. {advice}"
         )
 
 
-def _check_skew(name: str, alpha: float, least: int) -> None:
-    """Raise ConfigError unless ``alpha`` is a concentration and ``least`` a number of rows."""
+def _check_skew(name: str, alpha: float, min_rows: int) -> None:
+    """Raise ConfigError unless the concentration ``alpha`` is positive and finite, and ``min_rows`` is at least 1."""
     if not 0 < alpha < np.inf:
         raise ConfigError(f"{name!r} has alpha={alpha}. alpha is the concentration, above 0.")
-    if least < 1:
-        raise ConfigError(f"{name!r} has least={least}. least is the fewest rows of a rank, at least 1.")
+    if min_rows < 1:
+        raise ConfigError(f"{name!r} has least={min_rows}. least is the fewest rows of a rank, at least 1.")
 
 
 def _check_classes(name: str, pool: Pool) -> None:
@@ -91,11 +92,11 @@ class Natural(Partition):
 
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[Rows]:
         check_count(pool.task_count, ranks)
-        shares = _group_by_owner(pool.task, ranks)
-        for rank, rows in enumerate(shares):
+        rows_by_rank = _group_by_owner(pool.task, ranks)
+        for rank, rows in enumerate(rows_by_rank):
             if not len(rows):
                 raise ConfigError(f"task {rank} of the data has no rows. Number the tasks without a gap.")
-        return shares
+        return rows_by_rank
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,13 +114,13 @@ class IID(Partition):
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[Rows]:
         groups, _ = _groups(pool)
         _check_enough("iid", len(groups), ranks, f"Start at most {len(groups)} ranks.")
-        shares: list[list[int]] = [[] for _ in range(ranks)]
+        groups_by_rank: list[list[int]] = [[] for _ in range(ranks)]
         loads = [(0, rank) for rank in range(ranks)]
         for g in stream(seed, Purpose.PARTITION).permutation(len(groups)):
             load, rank = loads[0]
-            shares[rank].append(int(g))
+            groups_by_rank[rank].append(int(g))
             heapq.heapreplace(loads, (load + len(groups[g]), rank))
-        return _collect(groups, [np.array(share) for share in shares])
+        return _collect(groups, [np.array(group_indices) for group_indices in groups_by_rank])
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,45 +148,53 @@ class Shards(Partition):
 
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[Rows]:
         groups, label = _groups(pool)
-        count = ranks * self.per_rank
+        shard_count = ranks * self.per_rank
         rng = stream(seed, Purpose.PARTITION)
         is_test = np.zeros(len(groups), bool)
         if pool.test is not None and not (self.keep_order or pool.test.all()):
             is_test = pool.test[[rows[0] for rows in groups]]
-        _check_enough("shards", int(np.count_nonzero(~is_test)), count, "Lower per_rank or start fewer ranks.")
-        owner_of_shard = np.argsort(rng.permutation(count)) // self.per_rank
+        _check_enough("shards", int(np.count_nonzero(~is_test)), shard_count, "Lower per_rank or start fewer ranks.")
+        owner_of_shard = np.argsort(rng.permutation(shard_count)) // self.per_rank
         order = np.arange(len(groups)) if self.keep_order else rng.permutation(len(groups))
         order = order[np.argsort(label[order], kind="stable")]
-        training = order[~is_test[order]]
-        test = order[is_test[order]]
+        training_groups = order[~is_test[order]]
+        test_groups = order[is_test[order]]
         owner = np.empty(len(groups), np.int64)
-        owner[training] = owner_of_shard.repeat([len(shard) for shard in np.array_split(training, count)])
-        owner[test] = owner[training[_match_quantiles(label[test], label[training])]]
+        owner[training_groups] = owner_of_shard.repeat(
+            [len(shard) for shard in np.array_split(training_groups, shard_count)]
+        )
+        owner[test_groups] = owner[training_groups[_match_quantiles(label[test_groups], label[training_groups])]]
         return _collect(groups, _group_by_owner(owner, ranks))
 
 
-def _match_quantiles(labels: Vec, others: Vec) -> Rows:
-    """Return for each of the sorted ``labels`` the index of an equal among the sorted ``others``, evenly spread.
+def _match_quantiles(labels: Vec, reference_labels: Vec) -> Rows:
+    """Return for each of the ``labels`` the index of an equal entry in ``reference_labels``. Both are sorted.
 
-    A label that has no equal gets the index of the next larger one, or the last index.
+    The matches of a label are spread evenly over its equal entries. A label without any gets the index of the next
+    larger entry, or the last index.
     """
-    first = np.searchsorted(labels, labels)
-    quantile = (np.arange(len(labels)) - first + 0.5) / (np.searchsorted(labels, labels, "right") - first)
-    start = np.searchsorted(others, labels)
-    equals = np.searchsorted(others, labels, "right") - start
-    indices: Rows = np.minimum(start + (quantile * equals).astype(np.int64), len(others) - 1)
+    first_index = np.searchsorted(labels, labels)
+    quantile = (np.arange(len(labels)) - first_index + 0.5) / (np.searchsorted(labels, labels, "right") - first_index)
+    start = np.searchsorted(reference_labels, labels)
+    match_counts = np.searchsorted(reference_labels, labels, "right") - start
+    indices: Rows = np.minimum(start + (quantile * match_counts).astype(np.int64), len(reference_labels) - 1)
     return indices
 
 
-def _draw(name: str, alpha: float, least: int, groups: list[Rows], ranks: int, draw: Callable[[], Rows]) -> list[Rows]:
-    """Draw the rank of each group until every rank has ``least`` rows; raise ConfigError after ``DRAWS`` draws."""
+def _draw(
+    name: str, alpha: float, min_rows: int, groups: list[Rows], ranks: int, draw_owners: Callable[[], Rows]
+) -> list[Rows]:
+    """Return the rows of each rank from the first ``draw_owners()`` that gives every rank at least ``min_rows``.
+
+    ``draw_owners`` returns the rank of each group. Raises ConfigError after ``DRAWS`` failed attempts.
+    """
     sizes = np.array([len(rows) for rows in groups])
     for _ in range(DRAWS):
-        owner = draw()
-        if np.bincount(owner, weights=sizes, minlength=ranks).min() >= least:
+        owner = draw_owners()
+        if np.bincount(owner, weights=sizes, minlength=ranks).min() >= min_rows:
             return _collect(groups, _group_by_owner(owner, ranks))
     raise ConfigError(
-        f"partition {name!r} with alpha={alpha} gives one of {ranks} ranks fewer than least={least} rows in each of "
+        f"partition {name!r} with alpha={alpha} gives one of {ranks} ranks fewer than least={min_rows} rows in each of "
         f"{DRAWS} draws. Raise alpha, lower least, or start fewer ranks."
     )
 
@@ -215,7 +224,7 @@ class Dirichlet(Partition):
         groups, label = _groups(pool)
         rng = stream(seed, Purpose.PARTITION)
 
-        def draw() -> Rows:
+        def draw_owners() -> Rows:
             owner = np.empty(len(label), dtype=np.int64)
             for value in np.unique(label):
                 members = rng.permutation(np.flatnonzero(label == value))
@@ -223,7 +232,7 @@ class Dirichlet(Partition):
                 owner[members] = np.searchsorted(cuts, np.arange(len(members)), side="right")
             return owner
 
-        return _draw("dirichlet", self.alpha, self.least, groups, ranks, draw)
+        return _draw("dirichlet", self.alpha, self.least, groups, ranks, draw_owners)
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,26 +276,26 @@ class DirichletGroups(Partition):
                 f"Lower groups, or give -1 for one of each class."
             )
         rng = stream(seed, Purpose.PARTITION)
-        sets = np.array_split(rng.permutation(classes), len(classes) if self.groups < 0 else self.groups)
+        class_sets = np.array_split(rng.permutation(classes), len(classes) if self.groups < 0 else self.groups)
 
-        def draw() -> Rows:
+        def draw_owners() -> Rows:
             owner = np.empty(len(label), dtype=np.int64)
-            for chosen in sets:
-                members = rng.permutation(np.flatnonzero(np.isin(label, chosen)))
+            for class_set in class_sets:
+                members = rng.permutation(np.flatnonzero(np.isin(label, class_set)))
                 counts = rng.multinomial(len(members), rng.dirichlet(np.full(ranks, self.alpha)))
                 owner[members] = np.repeat(np.arange(ranks), counts)
             return owner
 
-        return _draw("dirichlet-groups", self.alpha, self.least, groups, ranks, draw)
+        return _draw("dirichlet-groups", self.alpha, self.least, groups, ranks, draw_owners)
 
 
 @dataclass(frozen=True, slots=True)
 class QuantitySkew(Partition):
     """Quantity skew: every rank has a random sample of the same distribution, and the sizes differ.
 
-    The groups are shuffled. Each rank first gets ``least`` rows, and of the others the share p_r, p ~ Dir(alpha, ..,
-    alpha) over the n ranks: equal sizes for alpha to infinity, one rank with nearly all rows for alpha to 0. The sizes
-    are met to within the largest group, or one row where each row is a group.
+    The groups are shuffled. Each rank first gets ``least`` rows, and of the remaining rows the share p_r,
+    p ~ Dir(alpha, .., alpha) over the n ranks: equal sizes for alpha to infinity, one rank with nearly all rows for
+    alpha to 0. The sizes are met to within the largest group, or one row where each row is a group.
     Differences from the paper: ``least``, so that no draw is rejected and every alpha has a partition.
 
     Li, Diao, Chen and He, "Federated learning on non-IID data silos: an experimental study", ICDE 2022.
@@ -304,12 +313,12 @@ class QuantitySkew(Partition):
         groups, _ = _groups(pool)
         sizes = np.array([len(rows) for rows in groups])
         rng = stream(seed, Purpose.PARTITION)
-        order, part = rng.permutation(len(groups)), rng.dirichlet(np.full(ranks, self.alpha))
+        order, proportions = rng.permutation(len(groups)), rng.dirichlet(np.full(ranks, self.alpha))
         owner, loads, next_group = np.empty(len(groups), dtype=np.int64), np.zeros(ranks), 0
 
-        def give(group: int, lacks: Vec) -> None:
-            """Give a group to the rank that lacks most."""
-            owner[group] = rank = int(lacks.argmax())
+        def assign_group(group: int, deficits: Vec) -> None:
+            """Assign a group to the rank with the largest deficit of rows."""
+            owner[group] = rank = int(deficits.argmax())
             loads[rank] += sizes[group]
 
         while loads.min() < self.least:
@@ -318,9 +327,9 @@ class QuantitySkew(Partition):
                     f"partition 'quantity-skew' cannot give each of {ranks} ranks least={self.least} rows: the data "
                     f"have {len(pool.y)} rows in {len(groups)} groups. Lower least or start fewer ranks."
                 )
-            give(order[next_group], self.least - loads)
+            assign_group(order[next_group], self.least - loads)
             next_group += 1
-        wanted: Vec = loads + part * (len(pool.y) - loads.sum())
+        target_sizes: Vec = loads + proportions * (len(pool.y) - loads.sum())
         for group in order[next_group:]:
-            give(group, wanted - loads)
+            assign_group(group, target_sizes - loads)
         return _collect(groups, _group_by_owner(owner, ranks))

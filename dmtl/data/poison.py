@@ -1,4 +1,4 @@
-"""Poisons: falsifications of a Byzantine rank's training data.
+"""Poisons, which falsify the training data of a Byzantine rank.
 
 Held-out and test rows stay true, so that the rank reports metrics of its true task.
 """
@@ -40,7 +40,7 @@ class LabelFlip(Poison):
 
 
 def reverse_counts(data: Dataset, share: float, rng: np.random.Generator) -> Dataset:
-    """Return counts under ``LabelFlip``: in a share of the rows, the k-th smallest becomes the k-th largest."""
+    """Apply ``LabelFlip`` to count targets: in a share of the rows, the k-th smallest becomes the k-th largest."""
     positions = _rows(share, data, rng)
     order = np.argsort(data.y, kind="stable")
     y = data.y.copy()
@@ -143,13 +143,14 @@ class WrongTask(Poison):
             )
 
     def source(self, rank: int, ranks: int) -> int:
-        """Return the other rank; raise ConfigError if it does not exist."""
-        other = (rank + ranks // 2) % ranks if self.whose is None else self.whose
-        if other >= ranks or other == rank:
+        """Return the rank whose data ``rank`` takes; raise ConfigError if that is ``rank`` itself or does not exist."""
+        source_rank = (rank + ranks // 2) % ranks if self.whose is None else self.whose
+        if source_rank >= ranks or source_rank == rank:
             raise ConfigError(
-                f"'wrong-task' has rank {rank} take the data of rank {other}. whose is another rank, 0 .. {ranks - 1}."
+                f"'wrong-task' has rank {rank} take the data of rank {source_rank}. "
+                f"whose is another rank, 0 .. {ranks - 1}."
             )
-        return other
+        return source_rank
 
     def __call__(self, data: Dataset, rng: np.random.Generator) -> Dataset:
         return data

@@ -1,4 +1,4 @@
-"""Data before and after they are divided among the ranks, and the base classes of the components that make them."""
+"""The containers of data before and after their division among the ranks, and the base classes of data components."""
 
 from __future__ import annotations
 
@@ -34,62 +34,65 @@ __all__ = [
 ]
 
 MOST_NUMBERS = 10**8
-"""largest pool that is drawn: each rank draws all of it, 800 MB"""
+"""The largest number of entries in a generated pool. Each rank generates all of them, which takes up to 800 MB."""
 
 
 @dataclass(frozen=True)
 class Pool:
-    """A whole data set, the same on every rank: rows, each with its task and its group."""
+    """A whole data set of m rows, each with its task and its group. It is the same on every rank."""
 
     x: Mat
-    """(m, p) features"""
+    """The features (m, p)."""
     y: Vec
-    """(m,) targets: numbers for regression, 0 .. classes-1 for classification"""
+    """The targets (m,), which are numbers for regression and 0 .. classes-1 for classification."""
     task: NDArray[np.int64]
-    """(m,) natural task of each row, 0 .. T-1: a person, a school, a digit"""
+    """The natural task (m,) of each row, such as a person, a school or a digit, numbered 0 .. T-1."""
     group: NDArray[np.int64]
-    """(m,) rows of one group, such as a recording, are never divided between training, held-out and test data"""
+    """The group (m,) of each row, such as a recording. No group is split between training, held-out and test data."""
     classes: int = 0
-    """number of classes; 0 for regression"""
+    """The number of classes, or 0 for regression."""
     labels: tuple[str, ...] = ()
-    """names of the T tasks; empty: they are numbered"""
+    """The names of the T tasks. If this is empty, the tasks are numbered."""
     truth: Mat | None = None
-    """(T, p + 1) generating parameters, bias last, where the data are synthetic"""
+    """The generating parameters (T, p + 1) of synthetic data, with the bias last."""
     test: Mask | None = None
-    """(m,) the test rows, where the source fixes them; None: drawn by the split"""
+    """A mask (m,) of the test rows if the source fixes them. If it is None, they are drawn at random."""
     features: tuple[str, ...] = ()
-    """names of the p features; empty: they are numbered"""
+    """The names of the p features. If this is empty, the features are numbered."""
     kinds: tuple[str, ...] = ()
-    """names of the classes; empty: they are numbered"""
+    """The names of the classes. If this is empty, the classes are numbered."""
     notes: tuple[str, ...] = ()
-    """how the source was understood, for the user"""
+    """Notes for the user on how the source was interpreted."""
     undivided: str = ""
-    """what to do if the ranks are to have different tasks and the rows have none; empty: they have"""
+    """The error message for a run that needs natural tasks if the rows have none, or else an empty string."""
     schema: Schema | None = None
-    """how the columns of the user's files were read"""
+    """The record of how the columns of the user's files were read."""
     weights: Vec | None = None
-    """(m,) the factor of each row's loss, at least 0; None: 1"""
+    """The weight (m,) of each row's loss, at least 0. None means 1 for every row."""
     exposure: Vec | None = None
-    """(m,) the time or size over which each row's events were counted, above 0; None: 1"""
+    """The time or size (m,) over which each row's events were counted, above 0. None means 1 for every row."""
     missing: str = ""
-    """what replaces NaN in ``x``, also in new rows: 'mean' or 'shrunk' as in ``File``; empty: no gaps are expected"""
+    """The imputation of NaN in ``x`` and in new rows: 'mean' or 'shrunk' as in ``File``, or empty for none."""
     min_count: int = 1
-    """fewest rows of a task from which a statistic may be told to others; 1: the tasks keep nothing from each other"""
+    """The fewest rows that a statistic must cover before a task may send it to others. With 1 nothing is withheld."""
     private_notes: tuple[str, ...] = ()
-    """notes that quote cells, and so stay at their site"""
+    """The notes that quote cells, and therefore stay at their site."""
     column_notes: tuple[str, ...] = ()
-    """those of the ``notes`` that only say how the columns are read"""
+    """The subset of ``notes`` that only describes how the columns are read."""
     deciding_tasks: tuple[int, ...] = ()
-    """for the intercept and each feature, the fewest tasks that can change what its effect means, through the loss or
-    through what a formula learns; 0, or empty for all: no minority can"""
+    """For the intercept and each feature, the fewest tasks that can change the meaning of its effect, through the loss
+    or through a transformation that a formula fits.
+
+    A 0 means that no minority can, and an empty tuple means all 0.
+    """
     image_shape: tuple[int, ...] = ()
-    """the axes of each row as an image, whose pixels share one scale; empty: the rows are no images"""
+    """The shape of each row as an image, whose pixels share one scale. It is empty if the rows are not images."""
     whole_hash: str = ""
-    """the rough hash of all ranks' rows, if a process has computed it and then kept only its own"""
+    """The rounding-tolerant hash of all ranks' rows, if this process computed it before it dropped the others' rows."""
     pixel_bounds: tuple[float, float] | None = None
-    """the rounded range of the pixels of all ranks, in the units of ``x``; None: unknown, or the rows are no images"""
+    """The rounded range of all ranks' pixels in the units of ``x``, or None if it is unknown or there are no images."""
     positions: tuple[int, ...] = ()
-    """the position of each task in the data, by which it draws its test rows; empty if that is its rank"""
+    """The index of each task in the data, which seeds the draw of its test rows. If this is empty, the rank is used."""
 
     def take_rows(self, rows: NDArray[np.int64]) -> Pool:
         """Return the pool of these rows, with the same tasks and classes."""
@@ -98,7 +101,7 @@ class Pool:
 
     @property
     def is_nested(self) -> bool:
-        """Whether the rows of each group share a random intercept, as a formula has asked."""
+        """Whether the formula gives the rows of each group a shared random intercept."""
         return bool(self.schema and self.schema.formula and self.schema.formula.level)
 
     @cached_property
@@ -108,20 +111,20 @@ class Pool:
 
 
 def get_pixel_range(pool: Pool) -> int:
-    """Return the number by which the pixels of a pool are divided: 255 for bytes, otherwise 1; 0 without images."""
+    """Return the divisor of a pool's pixels, which is 255 for bytes and otherwise 1, or 0 if it has no images."""
     return (255 if pool.x.dtype == np.uint8 else 1) if pool.image_shape else 0
 
 
 def take_features(pool: Pool, rows: NDArray[np.int64]) -> Mat:
-    """Return the features of some rows. Those of images are in double precision, and bytes become 0 to 1."""
+    """Return the features of some rows. Images are converted to double precision, and bytes are scaled to [0, 1]."""
     return np.divide(pool.x[rows], get_pixel_range(pool), dtype=np.float64) if pool.image_shape else pool.x[rows]
 
 
-def check_size(name: str, *sides: int) -> None:
-    """Raise ConfigError where the product of ``sides`` is more numbers than a rank should draw."""
-    if prod(sides) > MOST_NUMBERS:
+def check_size(name: str, *shape: int) -> None:
+    """Raise ConfigError if the source ``name`` would generate too large an array of this ``shape``."""
+    if prod(shape) > MOST_NUMBERS:
         raise ConfigError(
-            f"{name!r} would draw {prod(sides):,} numbers, more than {MOST_NUMBERS:,}. "
+            f"{name!r} would draw {prod(shape):,} numbers, more than {MOST_NUMBERS:,}. "
             f"Lower its rows, tasks or features."
         )
 
@@ -130,24 +133,24 @@ class Origin(NamedTuple):
     """The natural tasks to which the rows of one rank belong."""
 
     train: NDArray[np.int64]
-    """(m,) natural task of each training row, 0 .. tasks - 1"""
+    """The natural task (m,) of each training row, from 0 to tasks - 1."""
     held: NDArray[np.int64]
-    """(h,) of each held-out row"""
+    """The natural task (h,) of each held-out row."""
     test: NDArray[np.int64]
-    """(t,) of each test row"""
+    """The natural task (t,) of each test row."""
     tasks: int
-    """number of natural tasks in the pool"""
+    """The number of natural tasks in the pool."""
 
 
 class RowValues(NamedTuple):
     """One number for each row of a rank, such as its weight."""
 
     train: Vec
-    """(m,) of the training rows"""
+    """The values (m,) of the training rows."""
     held: Vec
-    """(h,) of the held-out rows"""
+    """The values (h,) of the held-out rows."""
     test: Vec
-    """(t,) of the test rows"""
+    """The values (t,) of the test rows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,48 +158,51 @@ class Dataset:
     """The local data of one rank. They never leave the rank."""
 
     x: Mat
-    """(m, p) training features"""
+    """The training features (m, p)."""
     y: Vec
-    """(m,) training targets"""
+    """The training targets (m,)."""
     held_x: Mat
-    """(h, p) held out of training, for tuning and for screens that judge models by data; may be empty"""
+    """The held-out features (h, p), for tuning and for screens that validate models on data. They may be empty."""
     held_y: Vec
     test_x: Mat
-    """(t, p) for reported figures only"""
+    """The test features (t, p), which serve only for reported metrics."""
     test_y: Vec
     classes: int = 0
     label: str = ""
     truth: Vec | None = None
-    """(p + 1,) generating parameters, bias last, in the units of ``x``"""
+    """The generating parameters (p + 1,) in the units of ``x``, with the bias last."""
     half: Mask | None = None
-    """(m,) training rows of the second half, for screens that train on one half and judge on the other: no group is in
-    both, and the classes are in proportion; None: every second row"""
+    """A mask (m,) of the second half of the training rows, for screens that train on one half and validate on the
+    other.
+
+    The halves are stratified by class, and no group is in both. None means every second row.
+    """
     origin: Origin | None = None
-    """natural task of each row; None where the pool has a single task"""
+    """The natural task of each row, or None if the pool has a single task."""
     level: float = 0.0
     unit: float = 1.0
-    """a numeric target y stands for level + unit y in the units of the user"""
+    """The scale of numeric targets. A stored target y stands for level + unit * y in the user's units."""
     weights: RowValues | None = None
-    """the factor of each row's loss, at least 0; None: 1"""
+    """The weight of each row's loss, at least 0. None means 1 for every row."""
     exposure: RowValues | None = None
-    """the time or size over which each row's events were counted, above 0; None: 1"""
+    """The time or size over which each row's events were counted, above 0. None means 1 for every row."""
     groups: NDArray[np.int64] | None = None
-    """(m,) the group of each training row, if the rows of a group share a random intercept"""
+    """The group (m,) of each training row, if the rows of a group share a random intercept."""
     split_groups: NDArray[np.int64] | None = None
-    """(m,) the group of each training row, which is held out whole or not at all; None: each row is one"""
+    """The group (m,) of each training row, which is held out whole or not at all. None makes each row a group."""
 
 
 class Data(Component, ABC):
-    """A source of a pool."""
+    """A data source, which reads or generates a ``Pool``."""
 
     __slots__ = ()
 
     own: ClassVar[bool] = False
-    """whether the user chose the names of the tasks: those of a graph file must then be the same"""
+    """Whether the user chose the names of the tasks. A graph file must then use the same names."""
 
     @abstractmethod
     def load(self, ranks: int, seed: int) -> Pool:
-        """Read or draw the pool; only generators use ``ranks`` (how many tasks to make) and ``seed``."""
+        """Read or generate the pool. Only generators use ``seed`` and ``ranks``, the number of tasks to make."""
 
     @property
     def splits(self) -> bool:
@@ -204,18 +210,23 @@ class Data(Component, ABC):
         return False
 
     def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
-        """Read only the rows of ``own.ranks``; the ranks tell each other what they must have in common.
+        """Read only the rows of ``own.ranks``, and agree with the other ranks on columns, classes and the like.
 
-        ``arranged`` returns the task of each rank, from the names of all tasks in natural order. All processes call it
-        together. The ``task`` of a row in the pool is its rank.
-        Raises ConfigError where the data of the ranks do not fit to each other.
+        ``arranged`` maps the names of all tasks, in natural order, to the task of each rank. All processes call it
+        together. The ``task`` of a row in the returned pool is its rank.
+
+        Raises ConfigError if the data of the ranks are incompatible.
         """
         if type(self).load_own is Data.load_own:
             raise NotImplementedError
         return self.load_own(own.single(), arranged)
 
     def load_own(self, seat: Collective, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
-        """Read the rows of a process that is one rank; a source with this method alone splits in such runs only."""
+        """Read the rows of a process that holds a single rank. ``seat`` connects it to the other processes.
+
+        A source that overrides this method but not ``load_ranks`` is read rank by rank only in runs with one rank per
+        process.
+        """
         return self.load_ranks(OwnRanks(seat), arranged)
 
 
@@ -226,11 +237,11 @@ class Partition(Component, ABC):
 
     @abstractmethod
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[NDArray[np.int64]]:
-        """Return the row numbers of each rank, ascending: disjoint, none empty."""
+        """Return the row indices of each rank, ascending. They are disjoint, and no rank is left without rows."""
 
 
 class FeatureMap(Component, ABC):
-    """New features computed from the old ones row by row; it depends on no data, so all ranks have the same."""
+    """A map that computes new features row by row. It depends on no data, so it is the same on all ranks."""
 
     __slots__ = ()
 
@@ -240,13 +251,13 @@ class FeatureMap(Component, ABC):
 
 
 class Shift(Component, ABC):
-    """A change of the features that differs between ranks and affects test rows too: another sensor, another angle."""
+    """A change of the features, test rows included, that differs between ranks, such as a sensor's noise or angle."""
 
     __slots__ = ()
 
     @abstractmethod
     def shifted(self, data: Dataset, rank: int, ranks: int, seed: int) -> Dataset:
-        """Return the data of ``rank`` under its change; raise ConfigError where they do not have the form for it."""
+        """Return ``data`` with the shift of ``rank`` applied; raise ConfigError if the features are unsuitable."""
 
 
 class Poison(Component, ABC):

@@ -29,13 +29,13 @@ class Produc(RTable):
 
     def _make_pool(self, columns: Columns) -> Pool:
         names, task = np.unique(columns["state"], return_inverse=True)
-        logged = ["hwy", "water", "util", "pc", "emp"]
-        inputs = np.log(np.array([columns[name] for name in logged], np.float64).T)
+        log_columns = ["hwy", "water", "util", "pc", "emp"]
+        inputs = np.log(np.array([columns[name] for name in log_columns], np.float64).T)
         return Pool(
             x=np.column_stack((inputs, columns["unemp"])),
             y=100 * np.log(columns["gsp"].astype(np.float64)),
             task=task.astype(np.int64),
             group=np.arange(len(task)),
             labels=tuple(str(name).replace("_", " ").title() for name in names),
-            features=(*(f"log {name}" for name in logged), "unemp"),
+            features=(*(f"log {name}" for name in log_columns), "unemp"),
         )

@@ -1,4 +1,4 @@
-"""Rows from a function of the user's own, such as one that returns a data set of PyTorch."""
+"""Rows that a user's function returns, for example as a data set of PyTorch."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from dmtl.places import named
 __all__ = ["Samples", "read_samples_for"]
 
 _PROBED_ROWS = 64
-"""So many rows are read again to find out whether they are random."""
+"""The approximate number of rows that are read again to find out whether they are random."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +48,7 @@ class Samples(Data):
         return self._load(seed, "")
 
     def _load(self, seed: int, loss: str) -> Pool:
+        """Read all rows into a pool. ``loss`` helps to decide on classes and on images, and may be empty."""
         make_rows = named(self.source, "the source of 'samples'")
         had_torch = "torch" in sys.modules
         rows, parts = self._read(make_rows, seed)
@@ -58,25 +59,27 @@ class Samples(Data):
             raise ConfigError(f"{self.source!r} has rows with different numbers of features. Make them alike.")
         check_size("samples", len(features), features[0].size)
         x = np.array([row.ravel() for row in features], np.float64)
-        y, classes, kinds = self._read_targets(np.array([np.asarray(part[1]).item() for part in parts]), loss)
+        y, classes, class_names = self._read_targets(np.array([np.asarray(part[1]).item() for part in parts]), loss)
         names, task = np.unique([str(part[2]) if len(part) > 2 else "" for part in parts], return_inverse=True)
         labels = tuple(map(str, names)) if len(names) > 1 else ()
-        pool = Pool(x, y, task, np.arange(len(y)), classes, labels, kinds=kinds)
+        pool = Pool(x, y, task, np.arange(len(y)), classes, labels, kinds=class_names)
         if not self.revised:
             return pool
         notes = self._describe_randomness(rows, features, seed)
         if not _is_image(features[0], loss):
             return replace(pool, notes=(*notes, f"{self.source!r} has {len(y):,} rows")) if notes else pool
         shape = features[0].shape
-        if other := next((row.shape for row in features if row.squeeze().shape != features[0].squeeze().shape), None):
+        if odd_shape := next(
+            (row.shape for row in features if row.squeeze().shape != features[0].squeeze().shape), None
+        ):
             raise ConfigError(
-                f"{self.source!r} has images of {spell_shape(shape)} and of {spell_shape(other)}. Make them alike."
+                f"{self.source!r} has images of {spell_shape(shape)} and of {spell_shape(odd_shape)}. Make them alike."
             )
         note = f"{self.source!r} has {len(y):,} images of {spell_shape(shape)}, with {classes or 'no'} classes"
         return replace(pool, notes=(*notes, note), image_shape=shape, pixel_bounds=measure_bounds(x))
 
     def _read(self, make_rows: Callable[[], Any], seed: int) -> tuple[Any, list[list[Any]]]:
-        """Return the data set and the parts of each row."""
+        """Return the user's data set and, for each row, a list of its features, its target and perhaps its task."""
         with seed_globally(seed) if self.revised else nullcontext():
             rows = make_rows()
             if not hasattr(rows, "__getitem__") or not hasattr(rows, "__len__") or not len(rows):
@@ -91,10 +94,10 @@ class Samples(Data):
         return rows, parts
 
     def _read_targets(self, y: NDArray[Any], loss: str) -> tuple[NDArray[np.float64], int, tuple[str, ...]]:
-        """Return the targets, the number of classes, and their names unless they are just numbered."""
+        """Return the targets, the number of classes, and the names of the classes unless they are just numbered."""
         if y.dtype.kind not in "iub" and loss in CLASS_LOSSES:
-            numbers, kinds = read_targets(self.source, y, loss)
-            return numbers, len(kinds), kinds
+            numbers, class_names = read_targets(self.source, y, loss)
+            return numbers, len(class_names), class_names
         # The classes 0 and 1 exist even if no row has them.
         if y.dtype.kind not in "iub" or needs_numbers(loss, np.append(y, (0, 1))):
             return y.astype(np.float64), 0, ()
@@ -112,10 +115,14 @@ class Samples(Data):
             with seed_globally(seed, draw=1):
                 return [_read_row(rows, index)[0].astype(np.float64).tobytes() for index in indices]
 
-        second = read_again()
-        if second == [features[index].astype(np.float64).tobytes() for index in indices]:
+        second_reading = read_again()
+        if second_reading == [features[index].astype(np.float64).tobytes() for index in indices]:
             return ()
-        origin = "the run's seed" if second == read_again() else "a generator of its own, which --seed does not reach"
+        origin = (
+            "the run's seed"
+            if second_reading == read_again()
+            else "a generator of its own, which --seed does not reach"
+        )
         return (
             f"{self.source!r} returns random rows, and each is drawn only once, from {origin}; so a random transform "
             "does not augment the data, and it changes the test rows too",
@@ -123,7 +130,7 @@ class Samples(Data):
 
 
 def read_samples_for(samples: Samples, loss: str) -> Data:
-    """Return a source whose targets and features are read for a loss."""
+    """Return a source that interprets the targets and features of ``samples`` as ``loss`` needs them."""
     return _SamplesForLoss(samples, loss) if samples.revised else samples
 
 
@@ -137,7 +144,7 @@ class _SamplesForLoss(Data):
 
 
 def _read_row(rows: Any, index: int) -> list[Any]:
-    """Return the parts of a row. The features are copied, because a transform may work in place."""
+    """Return a row as a list, or [] if it is malformed. Its features are copied, as a transform may work in place."""
     row = rows[index]
     return [np.asarray(row[0]).copy(), *row[1:]] if isinstance(row, tuple | list) and row else []
 

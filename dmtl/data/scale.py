@@ -1,4 +1,4 @@
-"""The scale of features and targets: the same on all ranks, although no rank sees the rows of another."""
+"""Standardisation of features and targets on a scale that all ranks share, although none sees another's rows."""
 
 from __future__ import annotations
 
@@ -29,37 +29,39 @@ __all__ = [
 ]
 
 _BLOCK_NUMBERS = 2**16
-"""numbers of all ranks that are sorted at once; those of all features would take several times their own memory"""
+"""The number of statistics that are sorted at once. Sorting all features at once would multiply the memory needed."""
 _ROUNDING = 1e-10
-"""deviations below this share of the mean are those of a constant feature"""
+"""A feature counts as constant if its standard deviation is below this share of its mean."""
 _SINGLE_ROUNDING = 2.0**-23
-"""The same for numbers of which some have passed through single precision."""
+"""The relative tolerance for a constant feature if some of its values have passed through single precision."""
 _LARGEST_SINGLE_ROUNDING = 1e-4
-"""A larger deviation is taken as real, like that of the seconds in a timestamp."""
+"""The largest deviation that is put down to single precision. A larger one, as of seconds in a timestamp, is real."""
 _DISPUTED = 100.0
-"""ratio of two variances beyond which they are not of the same scale"""
+"""The ratio of two variances beyond which they are not on the same scale."""
 _OTHER_UNITS = 1e4
-"""ratio to the common variance, either way, beyond which a rank has other units"""
+"""The factor above or below the common variance beyond which a rank is taken to use other units."""
 _SWAMPED = 1e4
-"""own deviations between a rank's mean and the common one, beyond which its variation is lost in sums of products"""
+"""The distance of a rank's mean from the common mean, in the rank's own standard deviations, beyond which its variation
+is lost to rounding in sums of products.
+"""
 
 
 class Scale(NamedTuple):
-    """What is subtracted from each feature, and what it is then divided by."""
+    """The mean that is subtracted from each feature, and the deviation by which it is then divided."""
 
     mean: Vec
-    """(p,)"""
+    """The means (p,)."""
     deviation: Vec
-    """(p,) above 0"""
+    """The standard deviations (p,), all above 0."""
 
 
 class Statistics(NamedTuple):
-    """What one rank tells the others of its training rows."""
+    """The mean and variance of each feature in one rank's training rows, which it sends to the other ranks."""
 
     mean: Vec
-    """(p,) NaN for a feature of which the rank tells nothing"""
+    """The means (p,), with NaN for a feature that the rank withholds."""
     variance: Vec
-    """(p,) 0 for a constant feature"""
+    """The variances (p,), with 0 for a constant feature."""
 
 
 def statistics(x: Mat) -> Statistics:
@@ -67,148 +69,162 @@ def statistics(x: Mat) -> Statistics:
     return Statistics(*moments(x))
 
 
-def common_scale(ranks: Sequence[Statistics], robust: bool = True, strict: bool = False) -> Scale | None:
-    """Return the scale on which all ranks agree, from the numbers that they exchanged; None without an honest majority.
+def common_scale(rank_statistics: Sequence[Statistics], robust: bool = True, strict: bool = False) -> Scale | None:
+    """Return a Byzantine-robust common scale from the statistics of all ranks, or None if a median is not finite.
 
     The mean is the median over ranks of their means, feature by feature. The variance is the median of their variances
     around it, s_k^2 + (mean_k - mean)^2, which a rank with a single row has as well. So any false numbers of fewer than
     half of the ranks leave both within the range of the honest ones. A feature that is constant everywhere is only
-    shifted, and one of which no rank tells anything is left as it is.
+    shifted, and one that no rank reports is left as it is.
 
-    Of a feature that is constant on some ranks, the ranks on which it varies decide, and these may be few. If
-    ``robust``, those of them have no say whose other features are in other units. Where the rest are split evenly
-    between two scales, the one nearer to the feature's own unit is taken, so that neither side decides alone.
-    If ``strict``, a feature that varies only by the rounding of single precision counts as constant. Larger variation
-    always counts: a majority that varies little cannot be told from honest ranks with a small unit beside some liars.
+    If a feature is constant on some ranks, the ranks on which it varies decide its scale, and these may be few. If
+    ``robust``, a rank is ignored here if its other features are in other units. Where the rest are split evenly between
+    two scales, the one nearer to the feature's own unit is taken, so that neither side decides alone. If ``strict``, a
+    feature that varies only by the rounding of single precision counts as constant. Larger variation always counts: a
+    majority that varies little is indistinguishable from honest ranks with a small unit beside some Byzantine ones.
 
-    Ours: the two medians in place of the moments of all rows, which a single Byzantine rank can move at will.
+    The two medians are dmtl's own replacement for the moments of all rows, which a single Byzantine rank can move at
+    will.
     """
-    width = len(ranks[0].mean)
-    blocks = divide_features(ranks)
+    width = len(rank_statistics[0].mean)
+    blocks = divide_features(rank_statistics)
     mean, variance = np.empty((2, width))
-    partly_constant = np.empty(width, np.bool_)
-    has_other_units = np.zeros(len(ranks), np.bool_)
+    is_partly_constant = np.empty(width, np.bool_)
+    has_other_units = np.zeros(len(rank_statistics), np.bool_)
     for block in blocks:
-        means, own_variances = _stack(ranks, block)
+        means, local_variances = _stack(rank_statistics, block)
         mean[block] = np.where(np.isnan(means).all(axis=0), 0.0, _middles(means)[0])
         if not np.isfinite(mean[block]).all():
             return None
-        variances = _add_offsets(means, own_variances, mean[block], strict)
-        varying = _keep_varying(variances)
+        variances = _add_offsets(means, local_variances, mean[block], strict)
+        positive_variances = _keep_varying(variances)
         median = _middles(variances)[0]
-        variance[block] = np.where(median > 0, median, np.nan_to_num(_middles(varying)[0], nan=1.0))
+        variance[block] = np.where(median > 0, median, np.nan_to_num(_middles(positive_variances)[0], nan=1.0))
         if not np.isfinite(variance[block]).all():
             return None
-        partly_constant[block] = (variances == 0).any(axis=0)
+        is_partly_constant[block] = (variances == 0).any(axis=0)
         with np.errstate(over="ignore"):  # False numbers may be huge.
-            ratios = (varying / variance[block])[:, ~partly_constant[block]]
+            ratios = (positive_variances / variance[block])[:, ~is_partly_constant[block]]
         has_other_units |= ((ratios > _OTHER_UNITS) | (ratios < 1 / _OTHER_UNITS)).any(axis=1)
     for block in blocks if robust else ():
-        if (columns := partly_constant[block]).any():
-            votes = _keep_varying(_add_offsets(*_stack(ranks, block), mean[block], strict))[:, columns]
+        if (columns := is_partly_constant[block]).any():
+            votes = _keep_varying(_add_offsets(*_stack(rank_statistics, block), mean[block], strict))[:, columns]
             votes[has_other_units] = np.nan
             variance[block][columns] = _choose_variances(votes, variance[block][columns])
     return Scale(mean, np.sqrt(variance))
 
 
-def divide_features(ranks: Sequence[Statistics]) -> list[slice]:
-    """Return blocks of features whose statistics of all ranks take little memory."""
-    step = max(1, _BLOCK_NUMBERS // len(ranks))
-    return [slice(start, start + step) for start in range(0, len(ranks[0].mean), step)]
+def divide_features(rank_statistics: Sequence[Statistics]) -> list[slice]:
+    """Return slices of the features that are so narrow that the statistics of all ranks take little memory."""
+    step = max(1, _BLOCK_NUMBERS // len(rank_statistics))
+    return [slice(start, start + step) for start in range(0, len(rank_statistics[0].mean), step)]
 
 
-def pixel_scale(ranks: Sequence[Statistics]) -> Scale | None:
+def pixel_scale(rank_statistics: Sequence[Statistics]) -> Scale | None:
     """Return the ``common_scale`` of images, whose pixels share one deviation.
 
     Scaled by its own deviation, a pixel that is nearly always dark would outweigh all others wherever it is not.
     """
     with np.errstate(over="ignore", invalid="ignore"):  # False numbers may be infinite.
-        # The copy is aligned in memory, so that its mean has the same bits wherever it was received.
-        shared = [Statistics(mean, np.broadcast_to(variance.copy().mean(), mean.shape)) for mean, variance in ranks]
-        scale = common_scale(shared)
+        # The copy is aligned in memory, so that its mean is bitwise equal on every process.
+        averaged_statistics = [
+            Statistics(mean, np.broadcast_to(variance.copy().mean(), mean.shape)) for mean, variance in rank_statistics
+        ]
+        scale = common_scale(averaged_statistics)
     return scale and scale._replace(deviation=np.full_like(scale.deviation, np.sqrt(np.mean(scale.deviation**2))))
 
 
-def is_disputed(ranks: Sequence[Statistics]) -> bool:
+def is_disputed(rank_statistics: Sequence[Statistics]) -> bool:
     """Return whether the ranks have no common scale, or only one that is worse than none for over a fifth of them.
 
     A majority in other units moves the common mean so far from the other ranks that their features look constant.
     """
-    scale = common_scale(ranks)
+    scale = common_scale(rank_statistics)
     if scale is None:
         return True
-    is_swamped = np.zeros(len(ranks), np.bool_)
-    for block in divide_features(ranks):
-        means, variances = _stack(ranks, block)
+    is_swamped = np.zeros(len(rank_statistics), np.bool_)
+    for block in divide_features(rank_statistics):
+        means, variances = _stack(rank_statistics, block)
         with np.errstate(invalid="ignore"):
             limits = np.maximum(_SWAMPED * np.sqrt(variances), _DISPUTED * np.abs(means))
             is_swamped |= ((variances > 0) & (np.abs(means - scale.mean[block]) > limits)).any(axis=1)
-    return bool(5 * is_swamped.sum() > len(ranks))
+    return bool(5 * is_swamped.sum() > len(rank_statistics))
 
 
-def hides_variation(ranks: Sequence[Statistics]) -> bool:
-    """Return whether over a fifth of the ranks vary by less than an eighth of the common unit, or of their offset.
+def hides_variation(rank_statistics: Sequence[Statistics]) -> bool:
+    """Return whether the common scale hides the variation within more than a fifth of the ranks.
 
-    Short of that, own scales gain little, and a network can extrapolate wildly on them.
+    A rank's variation is hidden if its deviation in every column is below an eighth of the common deviation, or of its
+    root mean square distance from the common mean. Short of that, a separate scale for each rank gains little, and a
+    neural network can extrapolate wildly on it.
     """
-    scale = common_scale(ranks)
+    scale = common_scale(rank_statistics)
     if scale is None:
         return False
-    means, variances = _stack(ranks, slice(None))
-    sizes = np.maximum(_add_offsets(means, variances, scale.mean), scale.deviation**2)
-    is_hidden = (variances > 0) & (variances < sizes / 8**2)
-    return bool(5 * is_hidden.all(axis=1).sum() > len(ranks))
+    means, variances = _stack(rank_statistics, slice(None))
+    reference_variances = np.maximum(_add_offsets(means, variances, scale.mean), scale.deviation**2)
+    is_hidden = (variances > 0) & (variances < reference_variances / 8**2)
+    return bool(5 * is_hidden.all(axis=1).sum() > len(rank_statistics))
 
 
-def deviation_ratios(ranks: Sequence[Statistics], scale: Scale, block: slice = slice(None)) -> Mat:
-    """Return (n, p) each rank's root mean square distance from the common mean, in common deviations."""
-    ratios: Mat = np.sqrt(_add_offsets(*_stack(ranks, block), scale.mean[block])) / scale.deviation[block]
+def deviation_ratios(rank_statistics: Sequence[Statistics], scale: Scale, block: slice = slice(None)) -> Mat:
+    """Return each rank's root mean square distance (n, p) from the common mean, in common standard deviations."""
+    ratios: Mat = np.sqrt(_add_offsets(*_stack(rank_statistics, block), scale.mean[block])) / scale.deviation[block]
     return ratios
 
 
-def _stack(ranks: Sequence[Statistics], columns: slice) -> tuple[Mat, Mat]:
+def _stack(rank_statistics: Sequence[Statistics], columns: slice) -> tuple[Mat, Mat]:
     """Return the means and the variances of some features, with a row for each rank."""
-    means = np.array([rank.mean[columns] for rank in ranks], np.float64)
-    return means, np.array([rank.variance[columns] for rank in ranks], np.float64)
+    means = np.array([rank.mean[columns] for rank in rank_statistics], np.float64)
+    return means, np.array([rank.variance[columns] for rank in rank_statistics], np.float64)
 
 
 def _keep_varying(variances: Mat) -> Mat:
+    """Return the variances with NaN in place of those that are not positive and finite."""
     return np.where((variances > 0) & np.isfinite(variances), variances, np.nan)
 
 
-def _add_offsets(means: Mat, own_variances: Mat, mean: Vec, strict: bool = False) -> Mat:
-    """Return variances (n, p) around a common ``mean``, from those around the ranks' own ``means``."""
-    with np.errstate(invalid="ignore", over="ignore"):  # false numbers may be infinite
-        variances: Mat = own_variances + (means - mean) ** 2
+def _add_offsets(means: Mat, local_variances: Mat, mean: Vec, strict: bool = False) -> Mat:
+    """Convert variances (n, p) around the ranks' own ``means`` to variances around the common ``mean``.
+
+    A result that rounding explains becomes 0. With ``strict`` this includes the rounding of single precision.
+    """
+    with np.errstate(invalid="ignore", over="ignore"):  # False numbers may be infinite.
+        variances: Mat = local_variances + (means - mean) ** 2
     variances[variances <= (bound_rounding(mean) if strict else _ROUNDING * mean) ** 2] = 0.0
     return variances
 
 
 def bound_rounding(mean: Vec) -> Vec:
-    """Return the largest deviations that rounding explains in constant features with these values."""
+    """Return the largest standard deviation that rounding explains in a constant feature, for each of these means."""
     size = np.abs(mean)
     bound: Vec = np.maximum(_ROUNDING * size, np.minimum(_SINGLE_ROUNDING * size, _LARGEST_SINGLE_ROUNDING))
     return bound
 
 
 def _choose_variances(votes: Mat, median: Vec) -> Vec:
-    """Return the variances (p,) that ``votes`` (n, p) support: the ``median`` of all ranks unless that is far off."""
+    """Return the ``median`` (p,) of all ranks' variances, or the median of ``votes`` (n, p) if the two are far apart.
+
+    If the lower and upper medians of the votes are on different scales, the one nearer to 1 is taken.
+    """
     lower, upper = _middles(votes)
-    upper_is_nearer = (upper / _DISPUTED > lower) & (np.abs(np.log(upper)) < np.abs(np.log(lower)))
-    supported = np.where(upper_is_nearer, upper, lower)
-    return np.where((supported / _DISPUTED > median) | (median / _DISPUTED > supported), supported, median)
+    is_upper_nearer = (upper / _DISPUTED > lower) & (np.abs(np.log(upper)) < np.abs(np.log(lower)))
+    voted_variance = np.where(is_upper_nearer, upper, lower)
+    return np.where(
+        (voted_variance / _DISPUTED > median) | (median / _DISPUTED > voted_variance), voted_variance, median
+    )
 
 
 def _middles(values: Mat) -> tuple[Vec, Vec]:
-    """Return the lower and the upper median of each column, without NaN; NaN for a column that has nothing else."""
-    ordered = np.sort(values, axis=0)
+    """Return the lower and the upper median of each column, ignoring NaN. A column with only NaN gives NaN."""
+    sorted_values = np.sort(values, axis=0)
     count = (~np.isnan(values)).sum(axis=0)
     columns = np.arange(values.shape[1])
-    return ordered[(count - 1) // 2, columns], ordered[count // 2, columns]
+    return sorted_values[(count - 1) // 2, columns], sorted_values[count // 2, columns]
 
 
 def standardise(data: Dataset, scale: Scale | None = None) -> Dataset:
-    """Return ``data`` with its features on that scale; None: that of the rank's own training rows.
+    """Return ``data`` with its features standardised by ``scale``, or by its own training rows if that is None.
 
     The generating parameters are converted to the new units, so that their predictions stay the same.
     """
@@ -221,7 +237,7 @@ def standardise(data: Dataset, scale: Scale | None = None) -> Dataset:
 
 
 def with_targets(data: Dataset, level: float, unit: float) -> Dataset:
-    """Return ``data`` whose numeric targets are (y - level) / unit, with the generating parameters in these units."""
+    """Return ``data`` with the numeric targets (y - level) / unit, and with generating parameters to match."""
     if (level, unit) == (0, 1):
         return data
     y, held_y, test_y = ((part - level) / unit for part in (data.y, data.held_y, data.test_y))
@@ -229,14 +245,16 @@ def with_targets(data: Dataset, level: float, unit: float) -> Dataset:
     return replace(data, y=y, held_y=held_y, test_y=test_y, truth=truth, level=level, unit=unit)
 
 
-def own_scale(x: Mat, strict: bool = False, known: Statistics | None = None) -> Scale:
-    """Return mean and standard deviation of the rows; a constant feature is only shifted, and sparse ones never are.
+def own_scale(x: Mat, strict: bool = False, observed_statistics: Statistics | None = None) -> Scale:
+    """Return the scale of one rank's rows ``x``. A constant feature is only centred, and sparse rows are not centred.
 
-    If ``strict``, rounding is no variation. ``known`` describes the values before gaps were filled. Filled values
-    cannot make the unit smaller than that of the known ones.
+    If ``strict``, variation that rounding explains counts as none. ``observed_statistics`` describes the values before
+    missing ones were imputed, so that imputation cannot make the deviation smaller than that of the observed values.
     """
     mean, variance = statistics(x)
     deviation = np.sqrt(variance)
-    measured = np.sqrt(known.variance) if known else deviation
-    unit = np.where(measured > (bound_rounding(mean) if strict else 0), measured, 1.0)
-    return Scale(np.zeros_like(mean) if is_sparse(x) else mean, np.maximum(unit, deviation) if known else unit)
+    observed_deviation = np.sqrt(observed_statistics.variance) if observed_statistics else deviation
+    unit = np.where(observed_deviation > (bound_rounding(mean) if strict else 0), observed_deviation, 1.0)
+    return Scale(
+        np.zeros_like(mean) if is_sparse(x) else mean, np.maximum(unit, deviation) if observed_statistics else unit
+    )

@@ -15,7 +15,7 @@ __all__ = ["Chem97", "Exam", "Hsb82"]
 
 
 class _Table(NamedTuple):
-    """The columns of a table in the package rdatasets, by their role."""
+    """The names of a table's columns by their role: target, task, numeric (``numbers``) and categorical (``kinds``)."""
 
     target: str
     task: str
@@ -23,16 +23,19 @@ class _Table(NamedTuple):
     kinds: tuple[str, ...]
 
     def make_pool(self, columns: Columns) -> Pool:
-        """Return the pool; a column with c categories becomes c - 1 dummies, all 0 for the first by name."""
+        """Return the pool. A column with c categories becomes c - 1 dummies, all 0 for the first by name."""
         names, task = np.unique(columns[self.task], return_inverse=True)
         numbers = np.array([columns[name] for name in self.numbers], np.float64).T
         return Pool(
-            x=np.column_stack([numbers, *(_dummies(columns[kind]) for kind in self.kinds)]),
+            x=np.column_stack([numbers, *(_dummies(columns[column_name]) for column_name in self.kinds)]),
             y=columns[self.target].astype(np.float64),
             task=task.astype(np.int64),
             group=np.arange(len(task)),
             labels=tuple(str(name) for name in names),
-            features=(*self.numbers, *(f"{kind}={level}" for kind in self.kinds for level in _levels(columns[kind]))),
+            features=(
+                *self.numbers,
+                *(f"{column_name}={level}" for column_name in self.kinds for level in _levels(columns[column_name])),
+            ),
         )
 
 
@@ -63,8 +66,8 @@ class Exam(RTable):
     _table: ClassVar[tuple[str, str]] = ("mlmRev", "Exam")
 
     def _make_pool(self, columns: Columns) -> Pool:
-        kinds = ("schgend", "vr", "intake", "sex", "type")
-        return _Table("normexam", "school", ("standLRT", "schavg"), kinds).make_pool(columns)
+        categorical_columns = ("schgend", "vr", "intake", "sex", "type")
+        return _Table("normexam", "school", ("standLRT", "schavg"), categorical_columns).make_pool(columns)
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,8 +84,8 @@ class Hsb82(RTable):
     _table: ClassVar[tuple[str, str]] = ("mlmRev", "Hsb82")
 
     def _make_pool(self, columns: Columns) -> Pool:
-        kinds = ("minrty", "sx", "sector")
-        return _Table("mAch", "school", ("ses", "meanses", "cses"), kinds).make_pool(columns)
+        categorical_columns = ("minrty", "sx", "sector")
+        return _Table("mAch", "school", ("ses", "meanses", "cses"), categorical_columns).make_pool(columns)
 
 
 @dataclass(frozen=True, slots=True)

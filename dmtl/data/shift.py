@@ -24,9 +24,9 @@ TURNS = "0x90x180x270"
 class Rotation(Shift):
     """Rotated images: the square images of a rank are rotated anticlockwise by an angle that depends on the rank.
 
-    A row of s^2 features is an image, row by row. Rank r has the angle number r modulo their count, which gives known
-    clusters of ranks. With ``degrees`` each rank draws its angle uniformly from -degrees to degrees instead. Multiples
-    of 90 degrees permute the pixels. The rotation comes before features are standardised.
+    A row of s^2 features is an image, row by row. Rank r takes the angle with index r modulo the number of angles,
+    which gives known clusters of ranks. With ``degrees`` each rank draws its angle uniformly from -degrees to degrees
+    instead. Multiples of 90 degrees permute the pixels. The rotation comes before features are standardised.
     Differences from the paper: other angles, about the centre, with bilinear interpolation; pixels from outside the
     image are those of the nearest edge.
 
@@ -82,10 +82,10 @@ def _rotate(angle: float, x: Mat) -> Mat:
     side = isqrt(x.shape[1])
     images = x.reshape(len(x), side, side)
     if angle % 90 == 0:
-        rotated = np.rot90(images, int(angle // 90) % 4, axes=(1, 2))
+        rotated_images = np.rot90(images, int(angle // 90) % 4, axes=(1, 2))
     else:
-        rotated = ndimage.rotate(images, angle, axes=(1, 2), reshape=False, order=1, mode="nearest")
-    return np.ascontiguousarray(rotated).reshape(x.shape)
+        rotated_images = ndimage.rotate(images, angle, axes=(1, 2), reshape=False, order=1, mode="nearest")
+    return np.ascontiguousarray(rotated_images).reshape(x.shape)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,5 +107,5 @@ class Noise(Shift):
             raise ConfigError(f"'noise' has sigma={self.sigma}. sigma is a standard deviation, finite and at least 0.")
 
     def shifted(self, data: Dataset, rank: int, ranks: int, seed: int) -> Dataset:
-        rng, size = stream(seed, Purpose.SHIFT, rank), self.sigma * (rank + 1) / ranks
-        return mapped(data, lambda x: x + size * rng.standard_normal(x.shape))
+        rng, deviation = stream(seed, Purpose.SHIFT, rank), self.sigma * (rank + 1) / ranks
+        return mapped(data, lambda x: x + deviation * rng.standard_normal(x.shape))

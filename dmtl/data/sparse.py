@@ -1,7 +1,7 @@
-"""Rows of features that are mostly zeros, such as counts of words or categories, as compressed rows of scipy.
+"""Operations on feature matrices that may be dense arrays or sparse CSR matrices, such as counts of words.
 
-The losses of linear models take them as they are. All else gets an array from ``dense`` while it fits into memory.
-scipy.sparse is imported only where there is such a table.
+The losses of linear models take sparse matrices directly. All other code gets an array from ``dense``, provided that it
+fits into memory. scipy.sparse is imported only if there is a sparse matrix.
 """
 
 from __future__ import annotations
@@ -33,23 +33,23 @@ __all__ = [
 ]
 
 MOST_NUMBERS = 2**28
-"""largest number of entries of a table that is made dense: 2 GB"""
+"""The largest number of entries in a matrix that is made dense. They take 2 GB."""
 
 
 def is_sparse(x: object) -> bool:
-    """Return whether rows of features are no array."""
+    """Return whether a feature matrix is sparse, which is assumed of anything but a NumPy array."""
     return not isinstance(x, np.ndarray)
 
 
 def compressed(x: Any) -> Any:
-    """Return a matrix of scipy (m, p) as compressed rows."""
+    """Convert a scipy matrix (m, p) to compressed sparse row format."""
     from scipy import sparse
 
     return sparse.csr_array(x)
 
 
 def stacked(parts: Sequence[Any]) -> Any:
-    """Return the rows of several tables, one after the other."""
+    """Stack feature matrices vertically. The result is sparse if any of them is."""
     if not any(map(is_sparse, parts)):
         return np.concatenate(parts)
     from scipy import sparse
@@ -58,18 +58,20 @@ def stacked(parts: Sequence[Any]) -> Any:
 
 
 def entries(x: Any) -> NDArray[Any]:
-    """Return all numbers of ``x`` (m, p) that may differ from 0."""
+    """Return the stored entries of a sparse matrix, or a dense matrix itself."""
     numbers: NDArray[Any] = x.data if is_sparse(x) else x
     return numbers
 
 
 def arrays(x: Any) -> tuple[NDArray[Any], ...]:
-    """Return the arrays that hold ``x`` (m, p), such that equal rows have equal ones."""
+    """Return the arrays in which ``x`` (m, p) is stored, with a fixed index type so that equal matrices give equal
+    ones.
+    """
     return (x.data, x.indices.astype(np.int64), x.indptr.astype(np.int64)) if is_sparse(x) else (x,)
 
 
 def dense(x: Any, reason: str) -> Mat:
-    """Return ``x`` (m, p) as an array; raise ConfigError with the ``reason`` if that is too large."""
+    """Return ``x`` (m, p) as an array. If that is too large, raise a ConfigError that says ``reason`` needs it."""
     if not is_sparse(x):
         return np.asarray(x)
     rows, columns = x.shape
@@ -83,20 +85,20 @@ def dense(x: Any, reason: str) -> Mat:
 
 
 def with_ones(x: Any, dtype: np.dtype[Any]) -> Mat:
-    """Return ``x`` (m, p) with a last column of ones, in this number type."""
+    """Return ``x`` (m, p) with a last column of ones, converted to ``dtype``."""
     ones = np.ones((x.shape[0], 1))
     if is_sparse(x):
         from scipy import sparse
 
-        extended: Mat = sparse.hstack([x, sparse.csr_array(ones)], format="csr", dtype=dtype)
-        return extended
+        matrix: Mat = sparse.hstack([x, sparse.csr_array(ones)], format="csr", dtype=dtype)
+        return matrix
     return np.concatenate([x, ones], axis=1, dtype=dtype)
 
 
 def gram(x: Any, weights: Vec) -> Mat:
-    """Return X'diag(weights)X (p, p), an array, in double precision whatever that of ``x``."""
-    wide = x.astype(np.float64, copy=False)
-    product: Any = (wide.T * weights) @ wide
+    """Return X'diag(weights)X as a dense array (p, p), in double precision whatever the precision of ``x``."""
+    x_double = x.astype(np.float64, copy=False)
+    product: Any = (x_double.T * weights) @ x_double
     matrix: Mat = product.toarray() if is_sparse(product) else product
     return matrix
 
@@ -112,28 +114,28 @@ def row_norms(x: Any, order: int) -> Vec:
 
 
 def known_means(x: Any) -> tuple[Vec, NDArray[np.int64]]:
-    """Return the mean of the known numbers of each column, and how many of them there are; NaN is not known."""
+    """Return the mean and the number of the values that are not NaN in each column."""
     if not is_sparse(x):
-        known = ~np.isnan(x)
-        count = known.sum(axis=0)
-        total = np.where(known, x, 0.0).sum(axis=0)
+        is_observed = ~np.isnan(x)
+        count = is_observed.sum(axis=0)
+        total = np.where(is_observed, x, 0.0).sum(axis=0)
     else:
-        gaps = np.isnan(x.data)
-        count = x.shape[0] - np.bincount(x.indices[gaps], minlength=x.shape[1])
-        total = np.bincount(x.indices[~gaps], x.data[~gaps], minlength=x.shape[1])
+        is_missing = np.isnan(x.data)
+        count = x.shape[0] - np.bincount(x.indices[is_missing], minlength=x.shape[1])
+        total = np.bincount(x.indices[~is_missing], x.data[~is_missing], minlength=x.shape[1])
     mean: Vec = total / np.maximum(count, 1)
     return mean, count
 
 
-def filled_with(x: Any, row: Vec) -> Mat:
-    """Return ``x`` (m, p) with the numbers in ``row`` (p,) in place of NaN."""
+def filled_with(x: Any, fill_values: Vec) -> Mat:
+    """Return ``x`` (m, p) with each NaN replaced by its column's entry in ``fill_values`` (p,)."""
     if not is_sparse(x):
-        return np.where(np.isnan(x), row, x)
-    return with_entries(x, np.where(np.isnan(x.data), row[x.indices], x.data))
+        return np.where(np.isnan(x), fill_values, x)
+    return with_entries(x, np.where(np.isnan(x.data), fill_values[x.indices], x.data))
 
 
 def with_entries(x: Any, entries: Vec) -> Mat:
-    """Return sparse rows with other numbers in the same places."""
+    """Return a sparse matrix with the sparsity pattern of ``x`` and these ``entries``."""
     from scipy import sparse
 
     rows: Mat = sparse.csr_array((entries, x.indices, x.indptr), shape=x.shape)
@@ -146,15 +148,15 @@ def moments(x: Any) -> tuple[Vec, Vec]:
         # The computed variance of a constant feature is a rounding error and not always 0.
         return x.mean(axis=0), np.where(np.ptp(x, axis=0) > 0, x.var(axis=0), 0.0)
     mean = np.asarray(x.mean(axis=0))
-    zeros = x.shape[0] - np.bincount(x.indices, minlength=x.shape[1])
+    zero_counts = x.shape[0] - np.bincount(x.indices, minlength=x.shape[1])
     squares = np.bincount(x.indices, (x.data - mean[x.indices]) ** 2, minlength=x.shape[1])
-    varies = (x.max(axis=0) - x.min(axis=0)).toarray().ravel() > 0
-    return mean, np.where(varies, (squares + zeros * mean**2) / x.shape[0], 0.0)
+    is_varying = (x.max(axis=0) - x.min(axis=0)).toarray().ravel() > 0
+    return mean, np.where(is_varying, (squares + zero_counts * mean**2) / x.shape[0], 0.0)
 
 
 def scaled(x: Any, mean: Vec, deviation: Vec) -> Mat:
-    """Return (x - mean) / deviation; sparse rows stay so if the mean is 0."""
+    """Return (x - mean) / deviation. A sparse matrix stays sparse if the mean is 0."""
     if not is_sparse(x) or mean.any():
-        standardised: Mat = ((dense(x, "another run's scale") if is_sparse(x) else x) - mean) / deviation
-        return standardised
+        matrix: Mat = ((dense(x, "another run's scale") if is_sparse(x) else x) - mean) / deviation
+        return matrix
     return with_entries(x, x.data / deviation[x.indices])

@@ -1,4 +1,4 @@
-"""The division of one rank's rows into training, held-out and test data, and the choice of tasks."""
+"""The split of each rank's rows into training, held-out and test data, and the selection of tasks."""
 
 from __future__ import annotations
 
@@ -45,39 +45,42 @@ __all__ = [
 Rows = NDArray[np.int64]
 
 FIRST_HALF, HELD_OUT, TEST, SECOND_HALF = range(4)
-"""The parts of a rank's rows. The training rows are in two random halves, which some methods and screens compare."""
+"""The parts to which rows belong. Some methods and screens compare the two halves of the training rows."""
 
 
 def is_training(part: Rows) -> Mask:
-    """Return which rows of a ``division`` are training rows."""
-    training: Mask = (part == FIRST_HALF) | (part == SECOND_HALF)
-    return training
+    """Return a mask of the training rows, given the part of each row."""
+    mask: Mask = (part == FIRST_HALF) | (part == SECOND_HALF)
+    return mask
 
 
-def _turns(code: Rows, shuffled: Rows) -> tuple[Rows, Rows]:
-    """Return the position 0, 1 .. of each item among those of its code in the order ``shuffled``, and their number."""
+def _turns(code: Rows, order: Rows) -> tuple[Rows, Rows]:
+    """Return each item's position among the items with the same ``code``, and the number of such items.
+
+    Positions count from 0 and follow the permutation ``order``.
+    """
     counts = np.bincount(code)
-    by_code = shuffled[code[shuffled].argsort(kind="stable")]
-    turn = np.empty(len(code), dtype=np.int64)
-    turn[by_code] = _number_within(counts)
-    return turn, counts[code]
+    order_by_code = order[code[order].argsort(kind="stable")]
+    positions = np.empty(len(code), dtype=np.int64)
+    positions[order_by_code] = _number_within(counts)
+    return positions, counts[code]
 
 
 def _number_within(counts: Rows) -> Rows:
-    """Return 0, 1 .. for each of some stretches of these lengths, one after the other."""
+    """Return the concatenation of ``arange(count)`` for all ``counts``."""
     positions: Rows = np.arange(counts.sum()) - (counts.cumsum() - counts).repeat(counts)
     return positions
 
 
 def _shuffle(counts: Rows, rngs: Sequence[np.random.Generator]) -> Rows:
-    """Return an order in which each stretch of these lengths is shuffled by its own generator."""
+    """Return a permutation that shuffles consecutive blocks of the lengths ``counts``, each by its own generator."""
     orders = np.concatenate([rng.permutation(count) for rng, count in zip(rngs, counts.tolist(), strict=True)])
     order: Rows = orders + (counts.cumsum() - counts).repeat(counts)
     return order
 
 
 def spread_out(labels: Vec, rng: np.random.Generator, reserve: bool = False) -> Rows:
-    """Return a random order in which every stretch has the labels, 0, 1 .., in about the same proportions.
+    """Return a random permutation in which every contiguous run has the integer labels in similar proportions.
 
     With ``reserve`` one item of each label comes after all others.
     """
@@ -85,108 +88,130 @@ def spread_out(labels: Vec, rng: np.random.Generator, reserve: bool = False) -> 
 
 
 def _spread_out(code: Rows, counts: Rows, rngs: Sequence[np.random.Generator], reserve: bool) -> Rows:
-    """Return ``spread_out`` of each stretch of these lengths; no two have a code in common."""
-    turn, count = _turns(code, _shuffle(counts, rngs))
-    last = (turn == count - 1) & reserve
-    stretch = np.arange(len(counts)).repeat(counts)
-    return np.lexsort((_shuffle(counts, rngs), (turn + 0.5) / count, last, stretch))
+    """Apply ``spread_out`` within consecutive blocks of the lengths ``counts``. No two blocks may share a code."""
+    positions, code_counts = _turns(code, _shuffle(counts, rngs))
+    is_reserved = (positions == code_counts - 1) & reserve
+    block_of_item = np.arange(len(counts)).repeat(counts)
+    return np.lexsort((_shuffle(counts, rngs), (positions + 0.5) / code_counts, is_reserved, block_of_item))
 
 
-def draw_held_out(labels: Rows, groups: Rows, most: int, rng: np.random.Generator) -> Mask:
-    """Return (m,) about ``most`` rows in whole ``groups`` (m,), such that each of the ``labels`` (m,) remains."""
-    _, first, member, sizes = np.unique(groups, return_index=True, return_inverse=True, return_counts=True)
-    order = spread_out(labels[first].astype(np.float64), rng, reserve=True)
-    is_drawn = np.isin(member, order[:-1][(sizes[order].cumsum() - sizes[order] / 2 <= most)[:-1]])
+def draw_held_out(labels: Rows, groups: Rows, max_rows: int, rng: np.random.Generator) -> Mask:
+    """Return a mask (m,) that holds out about ``max_rows`` rows in whole ``groups``, leaving each label in training."""
+    _, first_rows, group_of_row, sizes = np.unique(groups, return_index=True, return_inverse=True, return_counts=True)
+    order = spread_out(labels[first_rows].astype(np.float64), rng, reserve=True)
+    is_drawn = np.isin(group_of_row, order[:-1][(sizes[order].cumsum() - sizes[order] / 2 <= max_rows)[:-1]])
     return np.asarray(hold_out_groups(np.where(is_drawn, 0, -1), groups, labels.astype(np.int64)) == 0)
 
 
 def keep_classes(part: Rows, groups: Rows, labels: Rows) -> Rows:
-    """Return a ``division`` (m,) whose held-out rows take none of the ``labels`` (m,) from training; test rows stay."""
-    free = part != TEST
-    # The complement makes the two halves negative, which marks them as always learnt.
-    settled = hold_out_groups(np.where(is_training(part), ~part, part)[free], groups[free], labels[free])
+    """Return ``part`` (m,), changed so that no label has all of its non-test rows held out. Test rows are unchanged."""
+    is_movable = part != TEST
+    # The complement makes the two halves negative, which marks them as always used for training.
+    signed_parts = hold_out_groups(
+        np.where(is_training(part), ~part, part)[is_movable], groups[is_movable], labels[is_movable]
+    )
     part = part.copy()
-    part[free] = np.where(settled < 0, ~settled, settled)
+    part[is_movable] = np.where(signed_parts < 0, ~signed_parts, signed_parts)
     return part
 
 
 def share(pool: Pool, rows: Rows, test: float, held_out: float, seed: int, rank: int) -> Dataset:
-    """Return the data of one rank, with its ``rows`` divided as ``division`` does."""
+    """Split one rank's ``rows`` at random as ``division`` does, and return its ``Dataset``."""
     return divided(pool, rows, division(pool, rows, test, held_out, seed, rank))
 
 
-def division(pool: Pool, rows: Rows, test: float, held_out: float, seed: int, rank: int, mends: bool = True) -> Rows:
-    """Divide one rank's ``rows`` (m,) by groups, at random and with the classes in proportion; return (m,) their parts.
+def division(
+    pool: Pool, rows: Rows, test: float, held_out: float, seed: int, rank: int, keeps_classes: bool = True
+) -> Rows:
+    """Assign each of one rank's ``rows`` (m,) to a part such as ``TEST``, and return the parts (m,).
 
-    ``test`` is the share of all groups used for testing, unless the source fixes the test rows; 0: none are, and rows
-    that the source fixes are learnt too. ``held_out`` is the share of the others that is kept out of training. One
-    group of each class stays in training where possible, so fewer groups are held out, or none, where a class has a
-    single group left. A rank with a single group has no test rows. Without ``mends``, as in earlier formats, a group
-    counts only for the class of its first row.
+    The split is random, keeps groups whole and is stratified by class. ``test`` is the share of all groups used for
+    testing, unless the source fixes the test rows. If it is 0, there are no test rows, and those that the source fixes
+    are used for training too. ``held_out`` is the share of the remaining groups that is kept out of training.
+
+    One group of each class stays in training where possible, so fewer groups are held out, or none, where a class has a
+    single group left. A rank with a single group has no test rows. If ``keeps_classes`` is false, as in earlier
+    formats, this protection covers only the class of each group's first row.
     """
-    (part,) = divisions(pool, [rows], test, held_out, seed, [rank], mends)
+    (part,) = divisions(pool, [rows], test, held_out, seed, [rank], keeps_classes)
     return part
 
 
 def divisions(
-    pool: Pool, rows: Sequence[Rows], test: float, held_out: float, seed: int, ranks: Sequence[int], mends: bool = True
+    pool: Pool,
+    rows: Sequence[Rows],
+    test: float,
+    held_out: float,
+    seed: int,
+    ranks: Sequence[int],
+    keeps_classes: bool = True,
 ) -> list[Rows]:
-    """Return the ``division`` of each of some ranks, which have these ``rows``."""
+    """Return the result of ``division`` for each of several ``ranks``, whose rows are the entries of ``rows``."""
     if not (0 <= test < 1 and 0 <= held_out < 1):
         raise ConfigError(f"test={test} and held_out={held_out} are shares of the rows, at least 0 and below 1.")
-    every = np.concatenate(rows)
+    all_rows = np.concatenate(rows)
     sizes = np.array([*map(len, rows)])
     owner = np.arange(len(rows)).repeat(sizes)
-    fixed = None if pool.test is None or not test else pool.test[every]
+    fixed_test_mask = None if pool.test is None or not test else pool.test[all_rows]
     positions = [pool.positions[rank] for rank in ranks] if pool.positions else ranks
-    part = _parts(pool, every, owner, (test, held_out), fixed, list(streams(seed, Purpose.PARTITION, positions)))
-    training = np.bincount(owner[is_training(part)], minlength=len(rows))
-    for index in np.flatnonzero(training == 0).tolist():
+    part = _parts(
+        pool, all_rows, owner, (test, held_out), fixed_test_mask, list(streams(seed, Purpose.PARTITION, positions))
+    )
+    training_counts = np.bincount(owner[is_training(part)], minlength=len(rows))
+    for index in np.flatnonzero(training_counts == 0).tolist():
         task = _single_task(pool, rows[index])
         label = f" ({pool.labels[task]!r})" if task is not None and pool.labels else ""
         raise ConfigError(
             f"rank {ranks[index]}{label} has no rows to train on. Give it more groups of rows, or leave out its task."
         )
     parts = [part[start:end] for start, end in pairwise([0, *sizes.cumsum().tolist()])]
-    if not (mends and held_out and pool.classes):
+    if not (keeps_classes and held_out and pool.classes):
         return parts
     pairs = zip(parts, rows, strict=True)
-    return [keep_classes(drawn, pool.group[own], pool.y[own].astype(np.int64)) for drawn, own in pairs]
+    return [
+        keep_classes(rank_parts, pool.group[rank_rows], pool.y[rank_rows].astype(np.int64))
+        for rank_parts, rank_rows in pairs
+    ]
 
 
 def groups_of(group: Rows, owner: Rows) -> tuple[Rows, Rows]:
-    """Number the groups of some rows by their ``owner`` (m,) and then by ``group`` (m,).
+    """Number the distinct pairs of ``owner`` (m,) and ``group`` (m,), sorted by owner and then by group.
 
-    Return the first row of each, and (m,) the number of each row's.
+    Return the first row of each pair, and the number (m,) of each row's pair.
     """
     order = np.lexsort((group, owner))
-    new = np.ones(len(order), bool)
-    new[1:] = (group[order[1:]] != group[order[:-1]]) | (owner[order[1:]] != owner[order[:-1]])
-    member = np.empty(len(order), np.int64)
-    member[order] = new.cumsum() - 1
-    return order[new], member
+    is_first = np.ones(len(order), bool)
+    is_first[1:] = (group[order[1:]] != group[order[:-1]]) | (owner[order[1:]] != owner[order[:-1]])
+    group_of_row = np.empty(len(order), np.int64)
+    group_of_row[order] = is_first.cumsum() - 1
+    return order[is_first], group_of_row
 
 
 def divided(pool: Pool, rows: Rows, part: Rows, test_rows: Rows | None = None) -> Dataset:
-    """Return the data of one rank from its ``rows`` (m,) and their ``division`` (m,), or with other ``test_rows``."""
+    """Return the ``Dataset`` of one rank, given its ``rows`` (m,) and the ``part`` (m,) of each.
+
+    If ``test_rows`` is given, these rows of the pool replace those of the part ``TEST``.
+    """
     task = _single_task(pool, rows)
-    count = pool.task_count
-    learn = is_training(part)
-    train = rows[learn]
-    held = rows[part == HELD_OUT]
-    tested = rows[part == TEST] if test_rows is None else test_rows
-    x, held_x, test_x = (take_features(pool, own) for own in (train, held, tested))
+    task_count = pool.task_count
+    is_training_row = is_training(part)
+    training_rows = rows[is_training_row]
+    held_rows = rows[part == HELD_OUT]
+    test_indices = rows[part == TEST] if test_rows is None else test_rows
+    x, held_x, test_x = (take_features(pool, part_rows) for part_rows in (training_rows, held_rows, test_indices))
     return Dataset(
-        *(x, pool.y[train], held_x, pool.y[held], test_x, pool.y[tested]),
+        *(x, pool.y[training_rows], held_x, pool.y[held_rows], test_x, pool.y[test_indices]),
         classes=pool.classes,
         label=pool.labels[task] if task is not None and pool.labels else "",
         truth=pool.truth[task].copy() if task is not None and pool.truth is not None else None,
-        half=part[learn] == SECOND_HALF,
-        origin=Origin(pool.task[train], pool.task[held], pool.task[tested], count) if count > 1 else None,
-        weights=_row_values(pool.weights, train, held, tested),
-        exposure=_row_values(pool.exposure, train, held, tested),
-        groups=pool.group[train] if pool.is_nested else None,
-        split_groups=pool.group[train],
+        half=part[is_training_row] == SECOND_HALF,
+        origin=Origin(pool.task[training_rows], pool.task[held_rows], pool.task[test_indices], task_count)
+        if task_count > 1
+        else None,
+        weights=_row_values(pool.weights, training_rows, held_rows, test_indices),
+        exposure=_row_values(pool.exposure, training_rows, held_rows, test_indices),
+        groups=pool.group[training_rows] if pool.is_nested else None,
+        split_groups=pool.group[training_rows],
     )
 
 
@@ -195,14 +220,17 @@ def _row_values(column: Vec | None, train: Rows, held: Rows, test: Rows) -> RowV
 
 
 def divided_together(pool: Pool, rows: Rows, part: Rows) -> Dataset:
-    """Return the ``Batched`` data of n ranks whose ``rows`` (n, m) have equally many in each ``part`` (n, m).
+    """Return one ``Dataset`` of ``Batched`` arrays for n ranks, given their ``rows`` (n, m) and ``part`` (n, m).
 
-    They are dense, and lack names, truth, origin, weights and exposure.
+    Each part must have the same size on all ranks. The result is dense, and has no label, truth, origin, weights or
+    exposure.
     """
-    learn = is_training(part)
-    chosen = [rows[mask].reshape(len(rows), -1) for mask in (learn, part == HELD_OUT, part == TEST)]
-    arrays: list[Any] = [Batched(table) for own in chosen for table in (take_features(pool, own), pool.y[own])]
-    half: Any = Batched((part[learn] == SECOND_HALF).reshape(len(rows), -1))
+    is_training_row = is_training(part)
+    rows_by_part = [rows[mask].reshape(len(rows), -1) for mask in (is_training_row, part == HELD_OUT, part == TEST)]
+    arrays: list[Any] = [
+        Batched(table) for part_rows in rows_by_part for table in (take_features(pool, part_rows), pool.y[part_rows])
+    ]
+    half: Any = Batched((part[is_training_row] == SECOND_HALF).reshape(len(rows), -1))
     return replace(Dataset(*arrays), classes=pool.classes, half=half)
 
 
@@ -212,9 +240,9 @@ def _single_task(pool: Pool, rows: Rows) -> int | None:
     return int(tasks[0]) if len(tasks) and (tasks == tasks[0]).all() else None
 
 
-def filled(data: Dataset, row: Vec) -> Dataset:
-    """Return the data with the numbers in ``row`` (p,) for missing features."""
-    x, held_x, test_x = (filled_with(part, row) for part in (data.x, data.held_x, data.test_x))
+def filled(data: Dataset, fill_values: Vec) -> Dataset:
+    """Return ``data`` with each missing feature replaced by its entry in ``fill_values`` (p,)."""
+    x, held_x, test_x = (filled_with(part, fill_values) for part in (data.x, data.held_x, data.test_x))
     return replace(data, x=x, held_x=held_x, test_x=test_x)
 
 
@@ -223,42 +251,47 @@ def _parts(
     rows: Rows,
     owner: Rows,
     fractions: tuple[float, float],
-    fixed: Mask | None,
+    fixed_test_mask: Mask | None,
     rngs: Sequence[np.random.Generator],
 ) -> Rows:
-    """Return the part of each row, such as ``TEST``.
+    """Draw the part of each row, such as ``TEST``, for several ranks at once.
 
-    ``owner`` (m,), ascending, is the place of each row's rank among the ``rngs``.
+    ``owner`` (m,) is ascending, and holds the index of each row's rank in ``rngs``. ``fractions`` holds the shares of
+    test groups and of held-out groups. ``fixed_test_mask`` marks the test rows if the source fixes them.
     """
-    first, member = groups_of(pool.group[rows], owner)
-    part = np.full(len(first), FIRST_HALF, np.int64)
-    whose = owner[first]
-    ranks = len(rngs)
-    if fixed is not None:
-        part[fixed[first]] = TEST
-        divided = np.flatnonzero((part[member] == TEST) != fixed)
-        if len(divided):
-            group = pool.group[rows[divided[0]]]
+    first_rows, group_of_row = groups_of(pool.group[rows], owner)
+    part = np.full(len(first_rows), FIRST_HALF, np.int64)
+    group_owner = owner[first_rows]
+    rank_count = len(rngs)
+    if fixed_test_mask is not None:
+        part[fixed_test_mask[first_rows]] = TEST
+        conflicting_rows = np.flatnonzero((part[group_of_row] == TEST) != fixed_test_mask)
+        if len(conflicting_rows):
+            group = pool.group[rows[conflicting_rows[0]]]
             raise ConfigError(f"group {group} of the data has rows in the fixed test set and others outside it.")
-    label = pool.y[rows[first]].astype(np.int64) if pool.classes else np.zeros(len(first), np.int64)
-    kinds = int(label.max(initial=0)) + 1
-    code = whose * kinds + label
-    free = np.flatnonzero(part == FIRST_HALF)
-    count = np.bincount(whose[free], minlength=ranks)
-    order = free[_spread_out(code[free], count, rngs, reserve=True)]
-    spare = count - np.count_nonzero(np.bincount(code[free], minlength=ranks * kinds).reshape(ranks, kinds), axis=1)
-    drawn = fixed is None and fractions[0] > 0
-    tested = np.maximum(1, np.minimum(_whole(fractions[0], count), spare)) * drawn
-    tested = np.maximum(0, np.minimum(tested, count - 1))
-    held = np.maximum(0, np.minimum(_whole(fractions[1], count - tested), spare - tested))
-    position = _number_within(count)
-    part[order[position < (tested + held).repeat(count)]] = HELD_OUT
-    part[order[position < tested.repeat(count)]] = TEST
-    learn = np.flatnonzero(part == FIRST_HALF)
-    turn, _ = _turns(code[learn], _shuffle(count - tested - held, rngs))
-    # The odd groups of the classes go to the two halves in turn.
-    part[learn[(turn + label[learn]) % 2 == 1]] = SECOND_HALF
-    return part[member]
+    label = pool.y[rows[first_rows]].astype(np.int64) if pool.classes else np.zeros(len(first_rows), np.int64)
+    class_count = int(label.max(initial=0)) + 1
+    code = group_owner * class_count + label
+    free_groups = np.flatnonzero(part == FIRST_HALF)
+    group_counts = np.bincount(group_owner[free_groups], minlength=rank_count)
+    order = free_groups[_spread_out(code[free_groups], group_counts, rngs, reserve=True)]
+    spare_counts = group_counts - np.count_nonzero(
+        np.bincount(code[free_groups], minlength=rank_count * class_count).reshape(rank_count, class_count), axis=1
+    )
+    draws_test_rows = fixed_test_mask is None and fractions[0] > 0
+    test_counts = np.maximum(1, np.minimum(_whole(fractions[0], group_counts), spare_counts)) * draws_test_rows
+    test_counts = np.maximum(0, np.minimum(test_counts, group_counts - 1))
+    held_counts = np.maximum(
+        0, np.minimum(_whole(fractions[1], group_counts - test_counts), spare_counts - test_counts)
+    )
+    position = _number_within(group_counts)
+    part[order[position < (test_counts + held_counts).repeat(group_counts)]] = HELD_OUT
+    part[order[position < test_counts.repeat(group_counts)]] = TEST
+    training_groups = np.flatnonzero(part == FIRST_HALF)
+    class_positions, _ = _turns(code[training_groups], _shuffle(group_counts - test_counts - held_counts, rngs))
+    # If a class has an odd number of groups, the half that gets the extra one alternates from class to class.
+    part[training_groups[(class_positions + label[training_groups]) % 2 == 1]] = SECOND_HALF
+    return part[group_of_row]
 
 
 def _whole(fraction: float, counts: Rows) -> Rows:
@@ -266,12 +299,14 @@ def _whole(fraction: float, counts: Rows) -> Rows:
     return (fraction * counts + 0.5).astype(np.int64)
 
 
-def with_training_rows(data: Dataset, other: Dataset) -> Dataset:
-    """Return ``data`` with the training rows of ``other``."""
-    origin = data.origin._replace(train=other.origin.train) if data.origin and other.origin else None
-    weights = data.weights._replace(train=other.weights.train) if data.weights and other.weights else None
-    exposure = data.exposure._replace(train=other.exposure.train) if data.exposure and other.exposure else None
-    data = replace(data, x=other.x, y=other.y, half=other.half, groups=other.groups, split_groups=other.split_groups)
+def with_training_rows(data: Dataset, source: Dataset) -> Dataset:
+    """Return ``data`` with the training rows of ``source``."""
+    origin = data.origin._replace(train=source.origin.train) if data.origin and source.origin else None
+    weights = data.weights._replace(train=source.weights.train) if data.weights and source.weights else None
+    exposure = data.exposure._replace(train=source.exposure.train) if data.exposure and source.exposure else None
+    data = replace(
+        data, x=source.x, y=source.y, half=source.half, groups=source.groups, split_groups=source.split_groups
+    )
     return replace(data, origin=origin, weights=weights, exposure=exposure)
 
 
@@ -281,32 +316,32 @@ def choose_tasks(pool: Pool, spec: str) -> Pool:
 
 
 def reordered(pool: Pool, order: list[int]) -> Pool:
-    """Return the pool of the tasks with the numbers ``order``, renumbered in that order."""
-    count = pool.task_count
-    labels = pool.labels or tuple(str(task) for task in range(count))
-    if order == list(range(count)):  # a copy could be too large
+    """Return a pool with only the tasks whose indices are in ``order``, renumbered in that order."""
+    task_count = pool.task_count
+    labels = pool.labels or tuple(str(task) for task in range(task_count))
+    if order == list(range(task_count)):  # A copy could be too large.
         return replace(pool, labels=labels)
-    number = np.full(count, -1, dtype=np.int64)
-    number[order] = np.arange(len(order))
-    kept = pool.take_rows(np.flatnonzero(number[pool.task] >= 0))
+    new_index = np.full(task_count, -1, dtype=np.int64)
+    new_index[order] = np.arange(len(order))
+    subset = pool.take_rows(np.flatnonzero(new_index[pool.task] >= 0))
     return replace(
-        kept,
-        task=number[kept.task],
+        subset,
+        task=new_index[subset.task],
         labels=tuple(labels[task] for task in order),
         truth=None if pool.truth is None else pool.truth[order],
     )
 
 
 def chosen(spec: str, labels: tuple[str, ...], count: int) -> list[int]:
-    """Return the task numbers in ``spec``, in its order; 0, 1 .. are numbers and never names."""
+    """Return the task indices that ``spec`` lists, in its order. A plain integer is always an index, never a name."""
     hint = f"Allowed: numbers and ranges from 0-{count - 1}, each task once, such as 0-7 or 0,3,5-9."
     if labels and not all(map(str.isdecimal, labels)):
         hint = f"{hint[:-1]}, or names such as {labels[0]}."
-    named = {label: number for number, label in enumerate(labels) if not re.fullmatch(r"0|[1-9][0-9]*", label)}
+    index_by_name = {label: number for number, label in enumerate(labels) if not re.fullmatch(r"0|[1-9][0-9]*", label)}
     numbers: list[int] = []
     for part in map(str.strip, spec.split(",")):
-        if part in named:
-            numbers.append(named[part])
+        if part in index_by_name:
+            numbers.append(index_by_name[part])
             continue
         part = part.replace(" ", "")
         match = re.fullmatch(r"([0-9]{1,9})(?:-([0-9]{1,9}))?", part)
@@ -325,7 +360,7 @@ def chosen(spec: str, labels: tuple[str, ...], count: int) -> list[int]:
 
 
 def in_precision(data: Dataset, dtype: str) -> Dataset:
-    """Return ``data`` with all floating-point arrays in the precision of the run."""
+    """Return ``data`` with all floating-point arrays cast to ``dtype``."""
     floats: dict[str, Any] = {}
     for field in fields(data):
         value = getattr(data, field.name)

@@ -21,7 +21,7 @@ Shape = Literal["low-rank", "clustered", "graph-smooth"]
 
 
 class _SomeTasks(Pool):
-    """The rows of one process."""
+    """A pool with the rows of only some tasks, whose ``task_count`` still counts all tasks."""
 
     @cached_property
     def task_count(self) -> int:
@@ -76,9 +76,9 @@ class Synthetic(Data):
     def __post_init__(self) -> None:
         if self.shape not in get_args(Shape):
             raise unknown("shape of 'synthetic'", self.shape, get_args(Shape))
-        for name, least in (("tasks", 0), ("features", 1), ("rows", 3), ("rank", 1), ("clusters", 1)):
-            if getattr(self, name) < least:
-                raise ConfigError(f"'synthetic' has {name}={getattr(self, name)}. {name} is at least {least}.")
+        for name, minimum in (("tasks", 0), ("features", 1), ("rows", 3), ("rank", 1), ("clusters", 1)):
+            if getattr(self, name) < minimum:
+                raise ConfigError(f"'synthetic' has {name}={getattr(self, name)}. {name} is at least {minimum}.")
         for name in ("noise", "spread", "drift"):
             if not 0 <= getattr(self, name) < np.inf:
                 raise ConfigError(f"'synthetic' has {name}={getattr(self, name)}. {name} is a number, at least 0.")
@@ -96,19 +96,21 @@ class Synthetic(Data):
         return self.draw_tasks(range(count), count, seed)
 
     def draw_tasks(self, tasks: Sequence[int], count: int, seed: int) -> Pool:
-        """Return the rows of some of ``count`` tasks, ascending. The generating parameters of the others are 0."""
+        """Draw the rows of the ascending ``tasks`` out of ``count``. The other tasks' generating parameters are 0."""
         check_size("synthetic", max(len(tasks) * self.rows, self.rank, self.clusters), self.features)
-        common = stream(seed, Purpose.DATA)
-        shared = [self._draw_shared(common) for _ in range(2 if self.drift else 1)]
+        common_rng = stream(seed, Purpose.DATA)
+        shared_draws = [self._draw_shared(common_rng) for _ in range(2 if self.drift else 1)]
         truth = np.zeros((count, self.features + 1))  # Rows that are never written take no memory.
         scale = self.noise if self.classes and self.noise else 1.0
         x = np.empty((len(tasks), self.rows, self.features))
         y = np.empty((len(tasks), self.rows))
         for index, (t, rng) in enumerate(zip(tasks, streams(seed, Purpose.DATA, tasks), strict=True)):
-            w, x[index], y[index] = self._task([self._parameters(t, count, own, rng) for own in shared], rng)
+            w, x[index], y[index] = self._task(
+                [self._parameters(t, count, shared_parameters, rng) for shared_parameters in shared_draws], rng
+            )
             truth[t, :-1] = w / scale
-        kind = Pool if len(tasks) == count else _SomeTasks
-        return kind(
+        pool_class = Pool if len(tasks) == count else _SomeTasks
+        return pool_class(
             x=x.reshape(-1, self.features),
             y=y.ravel(),
             task=np.repeat(tasks, self.rows),
@@ -117,36 +119,43 @@ class Synthetic(Data):
             truth=truth,
         )
 
-    def _task(self, drawn: list[Vec], rng: np.random.Generator) -> tuple[Vec, Mat, Vec]:
-        """Return parameters (p,), features (rows, p) and targets (rows,) of a task with the ``drawn`` w and w'."""
-        w, other = drawn[0], drawn[-1]
+    def _task(self, parameter_draws: list[Vec], rng: np.random.Generator) -> tuple[Vec, Mat, Vec]:
+        """Return the final parameters (p,), features (rows, p) and targets (rows,) of one task.
+
+        ``parameter_draws`` holds w and, if there is a drift, w'.
+        """
+        w, w_prime = parameter_draws[0], parameter_draws[-1]
         x = rng.standard_normal((self.rows, self.features))
         z = x @ w
         if self.drift:
             angle = self.drift * np.arange(self.rows) / self.rows
-            z = np.cos(angle) * z + np.sin(angle) * (x @ other)
-            w = np.cos(angle[-1]) * w + np.sin(angle[-1]) * other
+            z = np.cos(angle) * z + np.sin(angle) * (x @ w_prime)
+            w = np.cos(angle[-1]) * w + np.sin(angle[-1]) * w_prime
         if not self.classes:
             return w, x, z + self.noise * rng.standard_normal(self.rows)
-        # x w + noise L > 0 with L logistic has probability sigmoid(x w / noise), also as noise goes to 0
-        ones = z + self.noise * rng.logistic(size=self.rows) > 0
+        # For a logistic L, x w + noise L > 0 has the probability sigmoid(x w / noise), also as noise goes to 0.
+        labels = z + self.noise * rng.logistic(size=self.rows) > 0
         if self.flips:
-            ones ^= rng.random(self.rows) < self.flips
-        return w, x, ones.astype(np.float64)
+            labels ^= rng.random(self.rows) < self.flips
+        return w, x, labels.astype(np.float64)
 
-    def _draw_shared(self, common: np.random.Generator) -> Mat:
-        """Draw what all tasks have in common: the centres (clusters, p), or a basis (rank, p)."""
+    def _draw_shared(self, rng: np.random.Generator) -> Mat:
+        """Draw the parameters that all tasks share: the centres (clusters, p), or a basis (rank, p)."""
         if self.shape == "clustered":
-            return common.standard_normal((self.clusters, self.features))
-        basis: Mat = common.standard_normal((self.rank, self.features)) / sqrt(self.rank * self.features)
+            return rng.standard_normal((self.clusters, self.features))
+        basis: Mat = rng.standard_normal((self.rank, self.features)) / sqrt(self.rank * self.features)
         return basis
 
-    def _parameters(self, t: int, count: int, shared: Mat, rng: np.random.Generator) -> Vec:
-        """Draw w_t (p,) from the stream of task ``t`` of ``count``."""
+    def _parameters(self, t: int, count: int, shared_parameters: Mat, rng: np.random.Generator) -> Vec:
+        """Draw the parameters w_t (p,) of task ``t`` out of ``count`` tasks."""
         if self.shape == "clustered":
-            w = (shared[t % self.clusters] + self.spread * rng.standard_normal(self.features)) / sqrt(self.features)
+            w = (shared_parameters[t % self.clusters] + self.spread * rng.standard_normal(self.features)) / sqrt(
+                self.features
+            )
         else:
-            w = (rng.standard_normal(self.rank) if self.shape == "low-rank" else _modes(t / count, self.rank)) @ shared
+            w = (
+                rng.standard_normal(self.rank) if self.shape == "low-rank" else _modes(t / count, self.rank)
+            ) @ shared_parameters
         return np.asarray(w)
 
 

@@ -52,17 +52,17 @@ class Watch(Data):
         return deepcopy(_read_once(self, path))
 
     def _read(self, path: Path) -> Pool:
-        # a pickle may run code, but this one is part of an installed package, which may do so anyway
-        raw = np.load(path, allow_pickle=True).item()
-        parts = [self._describe(recording) for recording in raw["X"]]
+        # A pickle may run code, but this one is part of an installed package, which may do so anyway.
+        contents = np.load(path, allow_pickle=True).item()
+        parts = [self._describe(recording) for recording in contents["X"]]
         group = np.repeat(np.arange(len(parts)), [len(part) for part in parts])
-        subjects, person = np.unique(raw["subject"], return_inverse=True)
+        subjects, person = np.unique(contents["subject"], return_inverse=True)
         return Pool(
             x=np.concatenate(parts),
-            y=np.asarray(raw["y"], dtype=np.float64)[group],
+            y=np.asarray(contents["y"], dtype=np.float64)[group],
             task=person.astype(np.int64)[group],
             group=group.astype(np.int64),
-            classes=len(raw["y_labels"]),
+            classes=len(contents["y_labels"]),
             labels=tuple(str(subject) for subject in subjects),
         )
 
@@ -70,9 +70,9 @@ class Watch(Data):
         """Return the features (windows, 111) of one recording (samples, 6)."""
         size, hop = round(self.window * HERTZ), round(self.step * HERTZ)
         if size > len(recording):
-            longest = len(recording) / HERTZ
+            duration = len(recording) / HERTZ
             raise ConfigError(
-                f"'watch' has window={self.window}, and a recording has {longest} s. Give a shorter window."
+                f"'watch' has window={self.window}, and a recording has {duration} s. Give a shorter window."
             )
         acceleration, rotation = (np.linalg.norm(recording[:, part], axis=1) for part in (slice(3), slice(3, 6)))
         channels = np.column_stack([recording, acceleration, rotation])
@@ -81,20 +81,20 @@ class Watch(Data):
 
 @lru_cache(maxsize=1)
 def _read_once(watch: Watch, path: Path) -> Pool:
-    """Return the rows of the last settings again, because their features take longer than a short run."""
+    """Return the pool, cached for the latest settings, because its features take longer to compute than a short run."""
     return watch._read(path)
 
 
 def _list_quartiles(windows: Mat) -> list[Mat]:
-    """Return minimum, quartiles and maximum of each window, with the bits of ``np.quantile``, which is far slower."""
-    ordered = np.sort(windows, axis=-1)
+    """Return each window's minimum, quartiles and maximum, bitwise equal to the far slower ``np.quantile``."""
+    sorted_windows = np.sort(windows, axis=-1)
     last = windows.shape[-1] - 1
     quartiles = []
     for quarters in range(5):
         position, remainder = divmod(quarters * last, 4)
         share = remainder / 4
-        lower = ordered[..., position]
-        upper = ordered[..., min(position + 1, last)]
+        lower = sorted_windows[..., position]
+        upper = sorted_windows[..., min(position + 1, last)]
         quartiles.append(lower + (upper - lower) * share if share < 0.5 else upper - (upper - lower) * (1 - share))
     return quartiles
 
@@ -103,21 +103,21 @@ def _features(windows: Mat) -> Mat:
     """Return (w, 111) statistics of windows (w, 8, s)."""
     size = windows.shape[-1]
     mean = windows.mean(axis=-1)
-    centred = windows - mean[..., None]
-    std = np.sqrt((centred**2).mean(axis=-1))
-    unit = centred / np.where(std > 0, std, 1)[..., None]
-    square = unit * unit  # products, because a power of 3 or 4 takes ten times as long
-    crossings = (np.diff(np.signbit(centred), axis=-1)).mean(axis=-1)
+    residuals = windows - mean[..., None]
+    std = np.sqrt((residuals**2).mean(axis=-1))
+    z_scores = residuals / np.where(std > 0, std, 1)[..., None]
+    square = z_scores * z_scores  # A power of 3 or 4 takes ten times as long as products.
+    crossings = (np.diff(np.signbit(residuals), axis=-1)).mean(axis=-1)
     statistics = (
         mean,
         std,
         *_list_quartiles(windows),
         np.abs(np.diff(windows, axis=-1)).mean(axis=-1),
         np.sqrt((windows**2).mean(axis=-1)),
-        (square * unit).mean(axis=-1),
+        (square * z_scores).mean(axis=-1),
         (square * square).mean(axis=-1),
         crossings,
     )
-    first, second = np.triu_indices(6, k=1)
-    correlations = (unit @ unit.swapaxes(1, 2) / size)[:, first, second]
+    row_indices, column_indices = np.triu_indices(6, k=1)
+    correlations = (z_scores @ z_scores.swapaxes(1, 2) / size)[:, row_indices, column_indices]
     return np.concatenate([*statistics, correlations], axis=1)

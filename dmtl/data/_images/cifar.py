@@ -1,8 +1,8 @@
 """Read a batch of CIFAR-10 or CIFAR-100, which is a pickle, without unpickling it.
 
-``pickletools`` splits the file into instructions. Those that make numbers, strings and containers are followed. A call
-is never made: it is only recorded, and the pixels are then taken from the recorded arguments of NumPy's constructor.
-So nothing is imported, no size that the file claims is allocated, and only strings are hashed.
+``pickletools`` splits the file into instructions. The instructions that make numbers, strings and containers are
+executed. A call is never made: it is only recorded, and the pixels are then taken from the recorded arguments of
+NumPy's constructor. So nothing is imported, no size that the file claims is allocated, and only strings are hashed.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _LITERALS = frozenset(
 )
 _EMPTY: dict[str, Any] = {"EMPTY_DICT": dict, "EMPTY_LIST": list, "EMPTY_TUPLE": tuple}
 _MOST_INSTRUCTIONS = 2_000_000
-"""The largest batch, the training set of CIFAR-100, has about 200,000."""
+"""The limit on pickle instructions. The largest batch, the training set of CIFAR-100, has about 200,000."""
 
 
 @dataclass(eq=False, repr=False)
@@ -104,13 +104,14 @@ def _interpret(content: bytes) -> Any:
 
 
 def _check_function(module: str, name: str) -> str:
+    """Return the name of a function that the pickle refers to; raise ValueError unless arrays need that function."""
     if module.partition(".")[0] not in ("numpy", "_codecs") or name not in _CONSTRUCTORS:
         raise ValueError(f"it asks to run {module}.{name}, and data may not run code")
     return name
 
 
 def _read_bytes(value: Any) -> bytes:
-    """Return a string of Python 2, or bytes in any of the forms in which Python 3 pickles them."""
+    """Return the bytes of a Python 2 string, or of any form in which Python 3 pickles bytes."""
     if isinstance(value, _Call) and value.function == "encode":
         value = value.arguments[0]
     if not isinstance(value, str | bytes | bytearray):
@@ -119,7 +120,7 @@ def _read_bytes(value: Any) -> bytes:
 
 
 def _read_text(value: Any) -> str:
-    """Return a key or a name, all of which are short."""
+    """Decode a key or a name. It is cut to 100 characters, because all valid ones are short."""
     text = value.arguments[0] if isinstance(value, _Call) else value
     return _read_bytes(text[:100]).decode("latin-1")
 

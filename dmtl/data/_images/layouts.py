@@ -1,4 +1,4 @@
-"""Recognise and read the files of an image data set. None of them can run code, and all are within the limits."""
+"""Recognise and read the files of an image data set. No file can run code, and each is checked against size limits."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _SUBFOLDERS = (
     *("", "raw", "MNIST/raw", "FashionMNIST/raw"),
     *("cifar-10-batches-py", "cifar-100-python", "cifar-10-batches-py-target/cifar-10-batches-py"),
 )
-"""Where torchvision and Keras put the files, below the folder that a user may name."""
+"""The subfolders in which torchvision and Keras put the files, relative to the folder that a user may name."""
 _CIFAR_10 = (*(f"data_batch_{number}" for number in range(1, 6)), "test_batch")
 _PICTURES = (".png", ".jpg", ".jpeg", ".bmp", ".gif", ".tif", ".tiff", ".webp")
 _ARCHIVES = (".tar", ".tgz", ".tar.gz")
@@ -40,10 +40,10 @@ _Part = tuple[NDArray[Any], NDArray[Any]]
 
 
 class ImageArrays(NamedTuple):
-    """The images of a data set as they are stored, and one value for each of them."""
+    """The images of a data set as they are stored, with the target, test flag, task and group of each image."""
 
     x: NDArray[Any]
-    """(m, height, width), or with channels before or after these axes"""
+    """The images (m, height, width), perhaps with channels before or after the last two axes."""
     y: NDArray[Any]
     test: NDArray[Any] | None = None
     task: NDArray[Any] | None = None
@@ -51,7 +51,7 @@ class ImageArrays(NamedTuple):
 
 
 def holds_images(path: Path) -> bool:
-    """Return whether a path stands for images and for no table, even in a layout that ``read_images`` refuses."""
+    """Return whether a path holds images rather than tables, even in a layout that ``read_images`` refuses."""
     try:
         if _is_pattern(path):
             return _begin_with_images(map(Path, glob.iglob(_FIELD.sub("*", glob.escape(str(path))))))
@@ -69,7 +69,7 @@ def holds_images(path: Path) -> bool:
 
 
 def names_sites(path: Path) -> bool:
-    """Return whether a path of images stands for a file of each site: it is a pattern, or a folder of .npz files."""
+    """Return whether a path has an image file for each site, as a pattern or as a folder of .npz files."""
     if not path.is_dir() or _list_readers(path):
         return _is_pattern(path)
     files = [file for file, _ in list_folder(path, Reading())[0]]
@@ -98,7 +98,7 @@ def read_images(path: Path) -> ImageArrays:
 
 
 def find_reader(path: Path) -> Callable[[], ImageArrays] | None:
-    """Return the function that reads the images at a path, if there are any in a known layout."""
+    """Return the function that reads the images at a path, or None if it has none in a known layout."""
     if not path.is_dir():
         return partial(_read_npz, path) if path.suffix == ".npz" and path.exists() else None
     readers = _list_readers(path)
@@ -108,6 +108,7 @@ def find_reader(path: Path) -> Callable[[], ImageArrays] | None:
 
 
 def _list_readers(root: Path) -> dict[Path, Callable[[], ImageArrays]]:
+    """Return a reader for each of the usual subfolders of ``root`` that holds MNIST or CIFAR files."""
     readers: dict[Path, Callable[[], ImageArrays]] = {}
     for folder in (root / name for name in _SUBFOLDERS):
         if any(_find_idx(folder, part, "images", 3).exists() for part in ("train", "t10k")):
@@ -124,14 +125,15 @@ def _is_pattern(path: Path) -> bool:
 
 
 def _begin_with_images(files: Iterable[Path]) -> bool:
-    """Return whether the first readable .npz file has images. Those of other sites may be closed to this user."""
+    """Return whether the first readable .npz file has images. Other sites' files may be unreadable for this user."""
     for file in sorted(file for file in files if file.suffix == ".npz"):
-        with suppress(Exception):  # Whoever reads that file reports what is wrong with it.
+        with suppress(Exception):  # The rank that reads this file reports its error.
             return _has_image_arrays(file)
     return False
 
 
 def _is_other_layout(file: Path) -> bool:
+    """Return whether a file is a picture, archive or tensor file, none of which ``read_images`` can read."""
     return file.name.lower().endswith((*_PICTURES, *_ARCHIVES, *_TENSORS)) and file.is_file()
 
 
@@ -147,7 +149,7 @@ def _has_image_arrays(path: Path) -> bool:
 
 @contextmanager
 def _reading(path: Path, advice: str) -> Iterator[None]:
-    """Check a file against the limits, and turn whatever a damaged one raises into a refusal."""
+    """Check a file against the size limits, and turn any error while it is read into a ConfigError with ``advice``."""
     try:
         if not path.exists():
             raise ValueError("there is no file of that name")
@@ -165,14 +167,20 @@ def _read_npz(path: Path) -> ImageArrays:
         check_archive(path)
         with open_regular(path) as file, np.load(file, allow_pickle=False) as archive:
 
-            def read(*names: str) -> Any:
+            def read_first_array(*names: str) -> Any:
                 return next((np.asarray(archive[name]) for name in names if name in archive), None)
 
-            is_whole = "x" in archive or "X" in archive
-            if not (is_whole or "x_test" in archive):
+            has_single_array = "x" in archive or "X" in archive
+            if not (has_single_array or "x_test" in archive):
                 images = ImageArrays(archive["x_train"], archive["y_train"])
-            elif is_whole:
-                images = ImageArrays(read("x", "X"), archive["y"], read("test", "is_test"), read("task"), read("group"))
+            elif has_single_array:
+                images = ImageArrays(
+                    read_first_array("x", "X"),
+                    archive["y"],
+                    read_first_array("test", "is_test"),
+                    read_first_array("task"),
+                    read_first_array("group"),
+                )
             else:
                 return _join([(archive[f"x_{part}"], archive[f"y_{part}"]) for part in ("train", "test")])
             return images._replace(y=_as_vector(images.y))
@@ -180,7 +188,9 @@ def _read_npz(path: Path) -> ImageArrays:
 
 def _find_idx(folder: Path, part: str, content: str, axes: int) -> Path:
     """Return the path of an IDX file under any of its usual names, or the commonest name if there is none."""
-    paths = [folder / f"{part}-{content}{sign}idx{axes}-ubyte{suffix}" for suffix in ("", ".gz") for sign in "-."]
+    paths = [
+        folder / f"{part}-{content}{separator}idx{axes}-ubyte{suffix}" for suffix in ("", ".gz") for separator in "-."
+    ]
     return next((path for path in paths if path.is_file()), paths[0])
 
 
@@ -214,6 +224,7 @@ def _read_batches(folder: Path, names: Sequence[str]) -> ImageArrays:
 
 
 def _join_files(folder: Path, parts: Sequence[_Part]) -> ImageArrays:
+    """Call ``_join``, and turn its ValueError into a ConfigError that names the folder."""
     try:
         return _join(parts)
     except ValueError as error:
@@ -233,7 +244,7 @@ def _join(parts: Sequence[_Part]) -> ImageArrays:
 
 
 def _as_vector(labels: NDArray[Any]) -> NDArray[Any]:
-    """Return labels (m,) from a column (m, 1) or from one-hot rows, which are the other forms of Keras."""
+    """Return labels (m,), converted from a column (m, 1) or from one-hot rows if Keras has stored them so."""
     if labels.ndim == 2 and labels.shape[1] == 1:
         return labels[:, 0]
     is_one_hot = labels.ndim == 2 and np.isin(labels, (0, 1)).all() and (labels.sum(axis=1) == 1).all()
@@ -242,20 +253,22 @@ def _as_vector(labels: NDArray[Any]) -> NDArray[Any]:
 
 def _check_arrays(path: Path, images: ImageArrays) -> None:
     x = images.x
-    where = repr(str(path))
+    quoted_path = repr(str(path))
     if x.ndim not in (3, 4) or not x.size or x.dtype.kind not in "buif":
         raise ConfigError(
-            f"{where} has images of shape {x.shape} and type {x.dtype}. Give numbers of shape (images, height, width), "
-            f"perhaps with an axis of channels. {OTHER_LAYOUTS}"
+            f"{quoted_path} has images of shape {x.shape} and type {x.dtype}. Give numbers of shape "
+            f"(images, height, width), perhaps with an axis of channels. {OTHER_LAYOUTS}"
         )
     for name, column in zip(images._fields[1:], images[1:], strict=True):
         if column is not None and (column.shape != x.shape[:1] or column.dtype.kind not in "buifUS"):
             raise ConfigError(
-                f"{where} has {len(x):,} images, and an array {name!r} of shape {column.shape} and type "
+                f"{quoted_path} has {len(x):,} images, and an array {name!r} of shape {column.shape} and type "
                 f"{column.dtype}. Give one number or text for each image."
             )
     for name, array in zip(images._fields, images, strict=True):
         if array is not None and array.dtype.kind == "f" and not np.isfinite(array).all():
-            raise ConfigError(f"{where} has NaN or infinity in the array {name!r}. Remove those images.")
+            raise ConfigError(f"{quoted_path} has NaN or infinity in the array {name!r}. Remove those images.")
     if images.test is not None and not np.isin(images.test, (0, 1)).all():
-        raise ConfigError(f"{where} has other values than 0 and 1 in the array 'test'. Mark the test images by 1.")
+        raise ConfigError(
+            f"{quoted_path} has other values than 0 and 1 in the array 'test'. Mark the test images by 1."
+        )

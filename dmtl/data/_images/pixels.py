@@ -30,15 +30,15 @@ Bounds = tuple[float, float]
 UNIT_RANGE = (0.0, 1.0)
 BYTE_RANGE = (0.0, 255.0)
 _OVERSHOOT = 0.125
-"""The share of their range by which interpolation or noise may take pixels beyond it."""
+"""The share of the pixel range by which interpolation or noise may exceed that range."""
 _DARKEST_BYTE = 32
-"""Images without a brighter pixel are not taken to range up to 255."""
+"""The value that the brightest pixel must exceed before images are taken to range up to 255."""
 _OTHER_SCALE = 16
 """Ranges whose widths differ by more than this factor, the square root of 256, are on different scales."""
 
 
 class ImageFormat(NamedTuple):
-    """What a model knows of its training images. Release 0.9.0 stored only the divisor."""
+    """The size, shape and pixel range of a model's training images. Release 0.9.0 stored only the divisor."""
 
     pixels: int
     shape: tuple[int, ...]
@@ -54,55 +54,62 @@ class ImageFormat(NamedTuple):
             return 0, 0
         if self.shape and (move := find_channel_move(shape[1:], self.shape)):
             return move
-        trained = spell_shape(self.shape) or f"{self.pixels} values"
+        trained_shape = spell_shape(self.shape) or f"{self.pixels} values"
         raise ConfigError(
-            f"the new images have the shape {shape}, and the model was trained on images of {trained}. Give images of "
-            f"that size and number of channels, in an array of shape (m, {trained.replace(' x', ',')})."
+            f"the new images have the shape {shape}, and the model was trained on images of {trained_shape}. Give "
+            f"images of that size and number of channels, in an array of shape (m, {trained_shape.replace(' x', ',')})."
         )
 
     def choose_divisor(self, images: NDArray[Any], notes: list[str]) -> float:
-        """Return the number that divides new pixels for the model. Add to ``notes`` if they still do not fit."""
+        """Return the divisor that puts new pixels on the model's scale. Add to ``notes`` if they still do not fit."""
         low, high = _find_extremes(images)
-        trained = self.bounds or (BYTE_RANGE if self.divisor == 255 else None)
-        if trained is None or not (low or high):
+        trained_bounds = self.bounds or (BYTE_RANGE if self.divisor == 255 else None)
+        if trained_bounds is None or not (low or high):
             return 1
-        given = _round_bounds(low, high)
+        input_bounds = _round_bounds(low, high)
         divisor: float = 1
         if self.divisor == 255:
             # Whole numbers up to 1 are white pixels, unless the training images had no larger ones either.
-            is_undivided = given == BYTE_RANGE or ((high > 1 or trained == UNIT_RANGE) and _are_bytes(images))
+            is_undivided = input_bounds == BYTE_RANGE or (
+                (high > 1 or trained_bounds == UNIT_RANGE) and _are_bytes(images)
+            )
             divisor = 255 if images.dtype.kind in "iu" or is_undivided else 1
-        elif trained == UNIT_RANGE and (given == BYTE_RANGE or (high > 1 and images.dtype == np.uint8)):
+        elif trained_bounds == UNIT_RANGE and (input_bounds == BYTE_RANGE or (high > 1 and images.dtype == np.uint8)):
             divisor = 255
-        elif trained == BYTE_RANGE and given == UNIT_RANGE and not _are_bytes(images) and _are_bytes(images * 255.0):
+        elif (
+            trained_bounds == BYTE_RANGE
+            and input_bounds == UNIT_RANGE
+            and not _are_bytes(images)
+            and _are_bytes(images * 255.0)
+        ):
             divisor = 1 / 255
         factor = self.divisor / divisor
-        converted = _round_bounds(low * factor, high * factor)
-        is_outside = converted[0] < 2 * trained[0] or converted[1] > 2 * trained[1]
-        is_uncentred = trained[0] < 0 and converted in (UNIT_RANGE, BYTE_RANGE)
-        if is_outside or is_uncentred or (self.bounds and differ_in_scale(converted, trained)):
+        converted_bounds = _round_bounds(low * factor, high * factor)
+        is_outside = converted_bounds[0] < 2 * trained_bounds[0] or converted_bounds[1] > 2 * trained_bounds[1]
+        is_uncentred = trained_bounds[0] < 0 and converted_bounds in (UNIT_RANGE, BYTE_RANGE)
+        if is_outside or is_uncentred or (self.bounds and differ_in_scale(converted_bounds, trained_bounds)):
             notes.append(
                 f"the new images have pixels from {low:.4g} to {high:.4g}, and those of the training images lay within "
-                f"{spell_bounds(trained)}, so the predictions may be wrong; prepare both in the same way"
+                f"{spell_bounds(trained_bounds)}, so the predictions may be wrong; prepare both in the same way"
             )
         return divisor
 
     def convert(self, images: NDArray[Any], notes: list[str]) -> NDArray[np.float64]:
-        """Return new images as the rows that the run would have read."""
+        """Flatten and scale new images as the training images were, and add any warning to ``notes``."""
         rows = np.moveaxis(images, *self.choose_move(images.shape)).reshape(len(images), self.pixels)
         pixels: NDArray[np.float64] = np.divide(rows, self.choose_divisor(rows, notes), dtype=np.float64)
         return pixels
 
 
-def find_channel_move(given: tuple[int, ...], wanted: tuple[int, ...]) -> tuple[int, int] | None:
-    """Return the arguments of ``moveaxis`` that give a batch of images the wanted order of pixels, if there are any."""
-    if [side for side in given if side != 1] == [side for side in wanted if side != 1]:
+def find_channel_move(shape: tuple[int, ...], target_shape: tuple[int, ...]) -> tuple[int, int] | None:
+    """Return the arguments of ``moveaxis`` that convert a batch of images to ``target_shape``, or None if none do."""
+    if [side for side in shape if side != 1] == [side for side in target_shape if side != 1]:
         return 0, 0
-    if len(given) != 3:
+    if len(shape) != 3:
         return None
-    if given[0] == min(given) and (*given[1:], given[0]) == wanted:
+    if shape[0] == min(shape) and (*shape[1:], shape[0]) == target_shape:
         return 1, 3
-    return (3, 1) if given[2] == min(given) and (given[2], *given[:2]) == wanted else None
+    return (3, 1) if shape[2] == min(shape) and (shape[2], *shape[:2]) == target_shape else None
 
 
 def measure_bounds(images: NDArray[Any]) -> Bounds:
@@ -110,19 +117,19 @@ def measure_bounds(images: NDArray[Any]) -> Bounds:
     return _round_bounds(*_find_extremes(images))
 
 
-def differ_in_scale(first: Bounds, second: Bounds) -> bool:
+def differ_in_scale(bounds: Bounds, reference_bounds: Bounds) -> bool:
     """Return whether one range is so much wider than the other that brightness does not explain it."""
-    narrow, wide = sorted(high - low for low, high in (first, second))
-    return wide > _OTHER_SCALE * narrow
+    min_width, max_width = sorted(high - low for low, high in (bounds, reference_bounds))
+    return max_width > _OTHER_SCALE * min_width
 
 
 def spell_shape(shape: tuple[int, ...]) -> str:
-    """Return the axes of an image for a message."""
+    """Return the shape of an image as text, such as "28 x 28"."""
     return " x ".join(map(str, shape))
 
 
 def spell_bounds(bounds: Bounds) -> str:
-    """Return a range for a message."""
+    """Return a range of pixel values as text, such as "0 to 255"."""
     return f"{bounds[0]:g} to {bounds[1]:g}"
 
 
@@ -134,6 +141,7 @@ def _find_extremes(images: NDArray[Any]) -> Bounds:
 
 
 def _round_bounds(low: float, high: float) -> Bounds:
+    """Round a range of pixel values to 0 to 1 or 0 to 255 if one of these fits, and otherwise to powers of two."""
     if low < -_OVERSHOOT * high:
         return -_round_up(-low), _round_up(high)
     if high <= 1 + _OVERSHOOT:

@@ -47,7 +47,7 @@ _LARGEST = 2.0**1023
 
 
 class _Description(msgspec.Struct, frozen=True):
-    """What a site tells the others about its images."""
+    """The description of its images that a site sends to the other sites."""
 
     shape: Annotated[tuple[int, ...], msgspec.Meta(min_length=2, max_length=3)]
     dtype: Literal["uint8", "float32", "float64"]
@@ -55,12 +55,15 @@ class _Description(msgspec.Struct, frozen=True):
     has_test_rows: bool
     has_texts: bool
     labels: list[bool | int | str] | None
-    """Its classes, without texts that too few images have; None if its targets are quantities."""
+    """The site's class labels, without texts that too few images have, or None if its targets are quantities."""
 
 
 @dataclass(frozen=True)
 class SiteImages(Data):
-    """A folder of .npz files, or a path with {rank}, {host} or {task}, read for a loss."""
+    """A source with one .npz file for each site, in a folder or under a path with {rank}, {host} or {task}.
+
+    ``loss`` decides whether the targets are classes or quantities.
+    """
 
     own: ClassVar[bool] = True
 
@@ -68,8 +71,8 @@ class SiteImages(Data):
     loss: str = ""
 
     def load(self, ranks: int, seed: int) -> Pool:
-        readers = range(ranks if "{rank}" in self.path else 1)
-        sites = {name: _read_site(file) for rank in readers for name, file in self._list_files(rank).items()}
+        listing_ranks = range(ranks if "{rank}" in self.path else 1)
+        sites = {name: _read_site(file) for rank in listing_ranks for name, file in self._list_files(rank).items()}
         return self._join(sites, [*sites], {name: self._describe(images) for name, images in sites.items()})
 
     def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
@@ -99,22 +102,25 @@ class SiteImages(Data):
         return {name: files[name] for name in sorted(files, key=name_order)}
 
     def _assign_files(
-        self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]
+        self, own_ranks: OwnRanks, assign_tasks: Callable[[tuple[str, ...]], list[str]]
     ) -> tuple[list[str], dict[int, dict[str, Path]]]:
-        """Return the task of each rank, and the files that each rank of this process reads; collective."""
+        """Return the task of each rank, and the files of this process's ranks. All processes must call it."""
         has_rank = "{rank}" in self.path
         list_files = cache(self._list_files)
-        listings = {rank: list_files(rank if has_rank else 0) for rank in own.ranks}
-        names = ask_task_names(own, lambda rank: tuple(listings[rank]), repr(self.path))
+        listings = {rank: list_files(rank if has_rank else 0) for rank in own_ranks.ranks}
+        names = ask_task_names(own_ranks, lambda rank: tuple(listings[rank]), repr(self.path))
         if names is None:
             all_files = list_files(0)
-            labels = arranged(tuple(all_files))
-            files = {rank: {labels[rank]: all_files[labels[rank]]} for rank in own.ranks}
+            labels = assign_tasks(tuple(all_files))
+            files = {rank: {labels[rank]: all_files[labels[rank]]} for rank in own_ranks.ranks}
             if 0 in files:
                 files[0] |= {name: file for name, file in all_files.items() if name not in labels}
             return labels, files
         paths = {rank: next(iter(listing.values())) for rank, listing in listings.items()}
-        if len({*names}) < own.size and len({*own.ask("content", lambda rank: _hash(paths[rank]), str)}) < own.size:
+        if (
+            len({*names}) < own_ranks.size
+            and len({*own_ranks.ask("content", lambda rank: _hash(paths[rank]), str)}) < own_ranks.size
+        ):
             raise ConfigError(
                 f"several ranks find the same single file of images in {self.path!r}. Give each a file of its own, or "
                 f"divide that file with --partition iid."
@@ -135,34 +141,36 @@ class SiteImages(Data):
     def _join(
         self, sites: Mapping[str, ImageArrays], labels: Sequence[str], descriptions: Mapping[str, _Description]
     ) -> Pool:
-        """Return the pool of some sites, given the descriptions of all."""
+        """Return a pool with the images of ``sites``, in the format that the descriptions of all sites determine."""
         descriptions = {name: descriptions[name] for name in sorted(descriptions, key=name_order)}
         shape, moves = _agree_on_shape(descriptions)
-        bounds, divided, notes = _agree_on_range(descriptions)
-        numbers, kinds = self._agree_on_classes(descriptions)
+        bounds, sites_to_rescale, notes = _agree_on_range(descriptions)
+        class_indices, class_names = self._agree_on_classes(descriptions)
         dtype = np.result_type(*{site.dtype for site in descriptions.values()})
         columns = []
         start = 0
         for name, images in sites.items():
             count = len(images.y)
             x = np.moveaxis(images.x, *moves[name]).reshape(count, -1).astype(dtype, copy=False)
-            y = _number_classes(name, images.y, numbers) if kinds else images.y.astype(np.float64)
+            y = _number_classes(name, images.y, class_indices) if class_names else images.y.astype(np.float64)
             group = np.arange(count) if images.group is None else number_values(images.group)[0]
             test = np.zeros(count, bool) if images.test is None else images.test.astype(bool)
             task = np.full(count, labels.index(name))
-            columns.append((x / 255 if name in divided else x, y, task, start + group, test))
+            columns.append((x / 255 if name in sites_to_rescale else x, y, task, start + group, test))
             start += count
         x, y, task, group, test = map(np.concatenate, zip(*columns, strict=True))
-        note = f"{self.path!r} has images of {spell_shape(shape)} for each site, with {len(kinds) or 'no'} classes"
+        note = (
+            f"{self.path!r} has images of {spell_shape(shape)} for each site, with {len(class_names) or 'no'} classes"
+        )
         return Pool(
             x,
             y,
             task,
             group,
-            classes=len(kinds),
+            classes=len(class_names),
             labels=tuple(labels),
             test=test if any(site.has_test_rows for site in descriptions.values()) else None,
-            kinds=kinds,
+            kinds=class_names,
             notes=(*notes, note),
             min_count=MIN_COUNT,
             image_shape=shape,
@@ -170,20 +178,20 @@ class SiteImages(Data):
         )
 
     def _agree_on_classes(self, descriptions: Mapping[str, _Description]) -> tuple[dict[Any, float], tuple[str, ...]]:
-        """Return the number of each label and the names of the classes, of which quantities have none."""
-        by_type = {site.has_texts: name for name, site in descriptions.items()}
-        if len(by_type) > 1:
+        """Return the class index of each label and the names of the classes. Both are empty for quantities."""
+        site_by_has_texts = {site.has_texts: name for name, site in descriptions.items()}
+        if len(site_by_has_texts) > 1:
             raise ConfigError(
-                f"the targets of the site {by_type[True]!r} are texts, and those of {by_type[False]!r} are numbers. "
-                f"Use the same labels at all sites."
+                f"the targets of the site {site_by_has_texts[True]!r} are texts, and those of "
+                f"{site_by_has_texts[False]!r} are numbers. Use the same labels at all sites."
             )
-        if False in by_type and any(site.labels is None for site in descriptions.values()):
+        if False in site_by_has_texts and any(site.labels is None for site in descriptions.values()):
             return {}, ()
         labels = [label for site in descriptions.values() for label in site.labels or ()]
-        numbers, kinds = read_targets(
-            self.path, np.array(labels, None if labels and False in by_type else str), self.loss
+        class_indices, class_names = read_targets(
+            self.path, np.array(labels, None if labels and False in site_by_has_texts else str), self.loss
         )
-        return dict(zip(labels, numbers.tolist(), strict=True)), kinds
+        return dict(zip(labels, class_indices.tolist(), strict=True)), class_names
 
 
 def _read_site(file: Path) -> ImageArrays:
@@ -209,10 +217,12 @@ def _agree_on_shape(descriptions: Mapping[str, _Description]) -> tuple[tuple[int
     moves = {}
     for name, site in descriptions.items():
         if not (move := find_channel_move(site.shape, shape)):
-            other = next(other for other in descriptions if descriptions[other].shape == shape)
+            reference_site = next(
+                reference_site for reference_site in descriptions if descriptions[reference_site].shape == shape
+            )
             raise ConfigError(
-                f"the site {name!r} has images of {spell_shape(site.shape)}, and {other!r} has {spell_shape(shape)}. "
-                f"Give all sites images of one size and number of channels."
+                f"the site {name!r} has images of {spell_shape(site.shape)}, and {reference_site!r} has "
+                f"{spell_shape(shape)}. Give all sites images of one size and number of channels."
             )
         moves[name] = move
     return shape, moves
@@ -222,28 +232,37 @@ def _agree_on_range(descriptions: Mapping[str, _Description]) -> tuple[Bounds, l
     """Return the range of all pixels, the sites that must divide theirs by 255 to reach it, and notes."""
     ranges = {name: site.bounds for name, site in descriptions.items()}
     has_unit_range = UNIT_RANGE in [site.bounds for site in descriptions.values() if site.dtype != "uint8"]
-    divided = [name for name, bounds in ranges.items() if has_unit_range and bounds == BYTE_RANGE]
-    notes = [f"pixels are divided by 255 to match the other sites at {list_names(divided)}"] if divided else []
-    ranges |= dict.fromkeys(divided, UNIT_RANGE)
-    usual = mode(ranges.values())
-    other = next(name for name, bounds in ranges.items() if bounds == usual)
+    sites_to_rescale = [name for name, bounds in ranges.items() if has_unit_range and bounds == BYTE_RANGE]
+    notes = (
+        [f"pixels are divided by 255 to match the other sites at {list_names(sites_to_rescale)}"]
+        if sites_to_rescale
+        else []
+    )
+    ranges |= dict.fromkeys(sites_to_rescale, UNIT_RANGE)
+    usual_bounds = mode(ranges.values())
+    reference_site = next(name for name, bounds in ranges.items() if bounds == usual_bounds)
     for name, bounds in ranges.items():
         difference = (
             f"the pixels of the site {name!r} lie within {spell_bounds(descriptions[name].bounds)}, and those of "
-            f"{other!r} within {spell_bounds(descriptions[other].bounds)}"
+            f"{reference_site!r} within {spell_bounds(descriptions[reference_site].bounds)}"
         )
-        if differ_in_scale(bounds, usual):
+        if differ_in_scale(bounds, usual_bounds):
             raise ConfigError(f"{difference}. Give all sites the same range, such as 0 to 255 or 0 to 1.")
-        if (bounds[0] < 0) != (usual[0] < 0) or bounds[1] > 2 * usual[1] or usual[1] > 2 * bounds[1]:
+        if (
+            (bounds[0] < 0) != (usual_bounds[0] < 0)
+            or bounds[1] > 2 * usual_bounds[1]
+            or usual_bounds[1] > 2 * bounds[1]
+        ):
             notes.append(f"{difference}; check that both prepare their images in the same way")
     lows, highs = zip(*ranges.values(), strict=True)
-    return (min(lows), max(highs)), divided, notes
+    return (min(lows), max(highs)), sites_to_rescale, notes
 
 
-def _number_classes(site: str, targets: NDArray[Any], numbers: Mapping[Any, float]) -> NDArray[np.float64]:
+def _number_classes(site: str, targets: NDArray[Any], class_indices: Mapping[Any, float]) -> NDArray[np.float64]:
+    """Return the class index of each target; raise TableError for a class that is too rare to have been disclosed."""
     labels = targets.tolist()
-    if rare := sorted({*labels} - numbers.keys()):
+    if rare_labels := sorted({*labels} - class_indices.keys()):
         reason = f"has fewer than {MIN_COUNT} images at every site, so none may name it. Number the classes instead."
         with _GATE.guard(f"the site {site!r}"):
-            raise TableError(f"the class {rare[0]!r} {reason}", f"a class {reason}")
-    return np.array([numbers[label] for label in labels])
+            raise TableError(f"the class {rare_labels[0]!r} {reason}", f"a class {reason}")
+    return np.array([class_indices[label] for label in labels])

@@ -49,7 +49,7 @@ class Images(Data):
 
     @property
     def splits(self) -> bool:
-        """Whether each site has a file. A subclass that loads images in a way of its own keeps that way."""
+        """Whether each site has a file of its own. It is false for a subclass that overrides ``load``."""
         return type(self).load is Images.load and names_sites(Path(self.path).expanduser())
 
     def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
@@ -57,13 +57,15 @@ class Images(Data):
 
 
 def read_images_for(images: Images, loss: str) -> Data:
-    """Return a source whose targets are read for a loss."""
+    """Return a source that reads the targets of ``images`` as the classes or quantities that ``loss`` needs."""
     path = Path(images.path).expanduser()
     return SiteImages(images.path, loss) if names_sites(path) else _PooledImages(path, loss)
 
 
 @dataclass(frozen=True)
 class _PooledImages(Data):
+    """A source that reads all images from one file or folder."""
+
     path: Path
     loss: str
 
@@ -79,17 +81,19 @@ class _KnownImages(Data):
 
     _title: ClassVar[str]
     _names: ClassVar[tuple[str, ...]]
-    """Its names in a folder of data sets."""
+    """The names under which the data set is looked for in a folder of data sets."""
     _torchvision: ClassVar[str]
     _shape: ClassVar[tuple[int, int]]
     """The numbers of pixel values and of classes."""
 
     def load(self, ranks: int, seed: int) -> Pool:
-        given = Path(self.path).expanduser()
-        keras = Path(os.environ.get("KERAS_HOME") or "~/.keras", "datasets")
-        roots = [given] if self.path else [*map(Path, (".", "data", "datasets", "~/data", "~/datasets")), keras]
+        user_path = Path(self.path).expanduser()
+        keras_cache = Path(os.environ.get("KERAS_HOME") or "~/.keras", "datasets")
+        roots = (
+            [user_path] if self.path else [*map(Path, (".", "data", "datasets", "~/data", "~/datasets")), keras_cache]
+        )
         candidates = (root.expanduser() / name for root in roots for name in self._names)
-        path = next((path for path in candidates if find_reader(path)), given if self.path else None)
+        path = next((path for path in candidates if find_reader(path)), user_path if self.path else None)
         if path is None:
             raise ConfigError(
                 f"{self._title} is in none of the folders {', '.join(map(str, roots))}, and dmtl downloads nothing. "
@@ -180,24 +184,26 @@ class CIFAR100(_KnownImages):
 
 
 def _make_pool(path: Path, images: ImageArrays, loss: str = "") -> Pool:
-    """Return a row for each image. To save memory, bytes stay bytes until a rank takes its rows."""
+    """Return a pool with a row for each image. To save memory, bytes stay bytes until a rank takes its rows."""
     count = len(images.x)
     x = narrow_pixels(images.x.reshape(count, -1))
-    y, kinds = read_targets(str(path), images.y, loss)
+    y, class_names = read_targets(str(path), images.y, loss)
     task, labels = (np.zeros(count, np.int64), ()) if images.task is None else number_values(images.task)
     is_test = images.test.astype(bool) if images.test is not None and images.test.any() else None
-    size = spell_shape(images.x.shape[1:])
-    tested = "" if is_test is None else f", of which {is_test.sum():,} are test images"
+    shape_text = spell_shape(images.x.shape[1:])
+    test_note = "" if is_test is None else f", of which {is_test.sum():,} are test images"
     return Pool(
         x,
         y,
         task,
         np.arange(count) if images.group is None else number_values(images.group)[0],
-        classes=len(kinds),
+        classes=len(class_names),
         labels=labels,
         test=is_test,
-        kinds=kinds,
-        notes=(f"{str(path)!r} has {count:,} images of {size}{tested}, with {len(kinds) or 'no'} classes",),
+        kinds=class_names,
+        notes=(
+            f"{str(path)!r} has {count:,} images of {shape_text}{test_note}, with {len(class_names) or 'no'} classes",
+        ),
         image_shape=images.x.shape[1:],
         pixel_bounds=measure_bounds(x),
     )

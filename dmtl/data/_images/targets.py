@@ -23,7 +23,7 @@ def name_loss(spec: Mapping[str, Any] | None) -> str:
 
 
 def needs_numbers(loss: str, targets: NDArray[Any]) -> bool:
-    """Return whether a loss can take these targets only as quantities. Least squares also separates two classes."""
+    """Return whether a loss can take these targets only as quantities. Least squares can also take two classes."""
     return loss in NUMBER_LOSSES or (loss in SQUARED_LOSSES and len(np.unique(targets)) > 2)
 
 
@@ -40,24 +40,24 @@ def find_labels(targets: NDArray[Any], loss: str) -> NDArray[Any] | None:
 
 
 def read_targets(source: str, targets: NDArray[Any], loss: str) -> tuple[NDArray[np.float64], tuple[str, ...]]:
-    """Return the targets and the names of their classes, of which quantities have none."""
+    """Return the targets as floats and the names of the classes, which are empty if the targets are quantities."""
     labels = find_labels(targets, loss)
     if labels is None:
         return targets.astype(np.float64), ()
-    numbers, kinds = number_values(labels)
-    if not 2 <= len(kinds) <= MOST_CLASSES:
+    class_indices, class_names = number_values(labels)
+    if not 2 <= len(class_names) <= MOST_CLASSES:
         raise ConfigError(
-            f"{source!r} has {len(kinds):,} different labels. Give 2 to {MOST_CLASSES:,} classes, or name a loss for "
-            f"quantities, such as least-squares."
+            f"{source!r} has {len(class_names):,} different labels. Give 2 to {MOST_CLASSES:,} classes, or name a "
+            f"loss for quantities, such as least-squares."
         )
-    return numbers.astype(np.float64), kinds
+    return class_indices.astype(np.float64), class_names
 
 
 def number_values(values: NDArray[Any]) -> tuple[NDArray[np.int64], tuple[str, ...]]:
-    """Return the number of each value among the different ones, and their names in natural order."""
-    different, numbers = np.unique(values, return_inverse=True)
-    names = [value.decode("latin-1") if isinstance(value, bytes) else str(value) for value in different.tolist()]
+    """Return each value's index among the distinct values, and the names of these in natural order."""
+    distinct_values, indices = np.unique(values, return_inverse=True)
+    names = [value.decode("latin-1") if isinstance(value, bytes) else str(value) for value in distinct_values.tolist()]
     if values.dtype.kind not in "US":
-        return numbers, tuple(names)
+        return indices, tuple(names)
     order = sorted(range(len(names)), key=lambda index: name_order(names[index]))
-    return np.argsort(order)[numbers], tuple(names[index] for index in order)
+    return np.argsort(order)[indices], tuple(names[index] for index in order)
