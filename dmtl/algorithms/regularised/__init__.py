@@ -1,1 +1,1 @@
-"""Methods with a model for each task and one penalty on all of them."""
+"""Methods that learn one model per task, coupled by a penalty on all models."""

@@ -1,4 +1,4 @@
-"""ADMM on every rank, with one exact average per step: the replicated method for tasks that can be solved locally."""
+"""ADMM on every rank, with one exact average per step, for tasks that can minimise their loss locally."""
 
 from __future__ import annotations
 
@@ -22,29 +22,29 @@ from dmtl.core.types import Mask, Task, Vec, View
 __all__ = ["Alternating"]
 
 _RELAXATION = 1.6
-"""The over-relaxation a. ADMM converges for any value below 2, and usually sooner above 1."""
+"""The over-relaxation factor a. ADMM converges for any value below 2, and usually sooner above 1."""
 _INITIAL_RHO = 0.01
 _MIN_RHO = 1e-8
 _MAX_RHO = 10.0
-"""The default first value of rho and its bounds, relative to the largest Lipschitz constant."""
+"""The default initial value of rho and its bounds are relative to the largest Lipschitz constant."""
 _BALANCE = 2.0
-"""The penalty parameter rho tends to this many times |Y| / |W|."""
+"""The penalty parameter rho tends to this multiple of |Y| / |W|."""
 _MAX_FACTOR = 10.0
 """The largest factor by which rho changes in one step."""
 _DAMPING_STEPS = 10
 """After this many steps rho adapts half as fast. Its changes are summable, so ADMM still converges."""
 _WARM_TRIAL_STEPS = 2
 _COLD_TRIAL_STEPS = 5
-"""The steps after which a setting is judged, if it starts from the state of another one or from a model alone."""
+"""The number of steps before a tuned setting is scored: from another setting's state (warm) or a model (cold)."""
 _NORMS = 2
 """A message ends with this many numbers: this task's terms of |Y|^2 and |W|^2."""
 _TINY = 1e-30
-"""The least squared norm, so that their ratio exists while Y or W is 0."""
+"""The lower bound on both squared norms, so that their ratio is defined while Y or W is 0."""
 
 
 @dataclass(frozen=True, slots=True)
 class Alternating(Replicated, Accelerated[State]):
-    """``Replicated`` with a local solve in place of the gradient step; FISTA for tasks without Hessian or proximal map.
+    """The replicated method with local ADMM solves. Tasks without a Hessian or a proximal map fall back to FISTA.
 
     W has the models as its columns, Z the local solutions, and Y the multipliers of the constraint Z = W. One step is
 
@@ -53,8 +53,8 @@ class Alternating(Replicated, Accelerated[State]):
         W+  = prox(V, 1 / rho)                                  with the same exact average as in FISTA,
         Y+  = rho (V - W+).
 
-    Y is a subgradient of the penalty at W, so it is the slope that the certificate needs. The number of steps depends
-    on rho, and not on the curvature of the losses. So rho follows the ratio of the sizes of Y and W, which are averaged
+    Y is a subgradient of the penalty at W, which the certificate needs. The number of steps depends
+    on rho, and not on the curvature of the losses. So rho follows the ratio of the norms of Y and W, which are averaged
     with the summaries. That rule is continuous, so ranks whose averages differ by rounding keep the same rho up to
     rounding.
 
@@ -78,13 +78,13 @@ class Alternating(Replicated, Accelerated[State]):
         return 1, length
 
     def rate(self, state: State) -> float:
-        """Return the step of the penalty's proximal map."""
+        """Return the step size of the penalty's proximal map."""
         if state.rho is None:
             return Replicated.rate(self, state)
         return 1 / state.rho
 
     def extract_summaries(self, state: State, total: Vec) -> Vec:
-        """Return the sum of the summaries."""
+        """Return the summed summaries: the ``total`` over all ranks without its trailing control numbers."""
         if state.rho is None:
             return Replicated.extract_summaries(self, state, total)
         return total[:-_NORMS]
@@ -96,7 +96,7 @@ class Alternating(Replicated, Accelerated[State]):
         return apart(columns(state.z, self.penalty.copies))
 
     def trial(self, task: Task, warm: bool) -> int:
-        """Return the rounds after which a setting can be judged, or 0 if FISTA has to converge first."""
+        """Return the number of rounds after which a setting can be scored, or 0 if FISTA has to converge first."""
         if not self._can_solve(task):
             return 0
         rounds_per_step = max(len(self.info.roots), 1)
@@ -110,7 +110,7 @@ class Alternating(Replicated, Accelerated[State]):
         return self._solve_local(state._replace(t=2.0), state.slope, task, view)
 
     def _prepare_state(self, state: State, task: Task) -> State:
-        """Mark the state as one of ADMM if the task allows it; rho gets its value with the first sum."""
+        """Mark the state for ADMM if the task can be solved locally. The first sum gives rho its real value."""
         return state._replace(rho=0.0) if self._can_solve(task) else state
 
     def _begin_first_sum(self, state: State, task: Task, view: View) -> State:
@@ -137,8 +137,8 @@ class Alternating(Replicated, Accelerated[State]):
         copies = self.penalty.copies
         is_penalised = self._mask_penalised(task)
         centre = state.w - y / rho
-        # A column may have several parts, such as a shared and an own one. The loss sees only their sum, so the
-        # problem is solved for the sum, and each part takes an equal share of its move.
+        # A column may have several parts, such as a shared and a task-specific one. The loss sees only their sum, so
+        # the problem is solved for the sum, and each part takes an equal share of the change of the sum.
         summed_centre = columns(centre, copies)
         state, model = self._minimise(state, summed_centre, task, view)
         z = centre + np.concatenate([(model - summed_centre) / copies] * copies)
@@ -152,7 +152,7 @@ class Alternating(Replicated, Accelerated[State]):
         return is_solvable(task)
 
     def _minimise(self, state: State, centre: Vec, task: Task, view: View) -> tuple[State, Vec]:
-        """Return the state, and the model (d,) that minimises the loss with a pull to the ``centre``."""
+        """Return the state and the model (d,) that minimises the loss plus a quadratic pull towards ``centre``."""
         copies = self.penalty.copies
         strength = cast(float, state.rho) / copies
         if not has_hessian(task):
@@ -161,13 +161,13 @@ class Alternating(Replicated, Accelerated[State]):
         return state, minimise_pulled_loss(task, columns(state.z, copies), centre, pull)
 
     def _mask_penalised(self, task: Task) -> Mask:
-        """Return (D,) which entries of a column the penalty sees."""
+        """Return a mask (D,) of the entries of a column to which the penalty applies."""
         free_intercepts = 0 if self.penalty.on_intercepts else task.intercepts
         return penalised(self.penalty.copies * task.dim, self.penalty.copies, free_intercepts)
 
 
 def _adapt_rho(rho: float, y_squared: float, w_squared: float, steps: float, smoothness: float) -> float:
-    """Return the next rho from |Y|^2 and |W|^2 after so many ``steps``; before the first there is no Y."""
+    """Return the next rho from |Y|^2 and |W|^2. If ``steps`` is 0, there is no Y yet and rho is unchanged."""
     if not steps:
         return rho
     target = _BALANCE * (max(y_squared, _TINY) / max(w_squared, _TINY)) ** 0.5

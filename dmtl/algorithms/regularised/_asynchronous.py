@@ -1,15 +1,15 @@
-"""A penalty on all models without a server and without waiting: every rank keeps the newest record of each task.
+"""An asynchronous solver for a penalty on all models, in which every rank keeps the newest record of each task.
 
 Theory of operation
 -------------------
-The server of Baytas et al. stores one column of each task, and applies the proximal map to whatever it has. Here every
-rank has such a table and sends it to its neighbours, which keep the newer of two records. Merging tables twice or out
-of order changes nothing, so a late or lost message only leaves a record old. A running sum would be shorter, but it
-could take no way around a slow rank without counting some tasks twice.
+The server of Baytas et al. stores one column of each task, and applies the proximal map to the stored columns. Here
+every rank has such a table and sends it to its neighbours, which keep the newer of two records. Merging tables twice or
+out of order changes nothing, so a late or lost message only leaves a record stale. A running sum would be shorter, but
+it could not bypass a slow rank without counting some tasks twice.
 
 A record holds a local solution z_t and y_t = -grad f_t(z_t), and not their combination z_t + y_t / rho. Z is optimal
-exactly if Z = prox(Z + Y / rho, 1 / rho), for any rho > 0. So ranks need not agree on rho, and each takes it from its
-own table.
+exactly if Z = prox(Z + Y / rho, 1 / rho), for any rho > 0. So ranks need not agree on rho, and each computes rho from
+its own table.
 """
 
 from __future__ import annotations
@@ -29,24 +29,24 @@ from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 __all__ = ["Asynchronous", "State", "solve_locally"]
 
 _VERSION, _SMOOTHNESS, _VECTORS = range(3)
-"""The places in a record: a number that grows with each step, the task's Lipschitz constant, and then z and y."""
+"""The indices in a record of its version number, of the task's Lipschitz constant, and of the start of z and y."""
 _FIRST_RHO = 0.01
-"""rho of the first local solve, relative to the Lipschitz constant. It is small, so z starts near the local optimum."""
+"""The first rho, relative to the Lipschitz constant. It is small, so that z starts near the local optimum."""
 _LEAST_RHO = 1e-8
 _MOST_RHO = 10.0
-"""The bounds of rho, relative to the largest Lipschitz constant, for the cases that Y or Z vanishes."""
+"""The bounds of rho, relative to the largest Lipschitz constant, which apply if Y or Z vanishes."""
 _BALANCE = 4.0
-"""rho is that many times |Y| / |Z|, which estimates the curvature of the penalty."""
+"""The parameter rho is this multiple of |Y| / |Z|, which estimates the curvature of the penalty."""
 _TINY = 1e-30
 
 
 class State(NamedTuple):
-    """The model, and what this rank knows of all tasks."""
+    """The model and this rank's table of the records of all tasks."""
 
     x: Vec
-    """(d,) the model"""
+    """The model (d,)."""
     table: Mat
-    """(T, 2 + 2 d) the newest record of each task; 0 while none has arrived"""
+    """The newest record of each task (T, 2 + 2 d). A row is 0 until a record of its task has arrived."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class Asynchronous(Algorithm[State]):
     needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED | Needs.SMOOTH
 
     def exposure(self) -> str:
-        """Records are not signed."""
+        """Return a warning that the method has no defence, because its records are not signed."""
         return "has no defence: a malicious rank can replace the record of every task."
 
     def message_shape(self, task: Task) -> tuple[int, int]:
@@ -71,7 +71,7 @@ class Asynchronous(Algorithm[State]):
         return 1, self.ranks * (_VECTORS + 2 * task.dim)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start at ``x0``, with this task's record alone."""
+        """Start at ``x0``, with a table that holds only this task's record."""
         smoothness = cast(Smooth, task).smoothness
         table = np.zeros((self.ranks, _VECTORS + 2 * task.dim), x0.dtype)
         z, y = solve_locally(task, x0, x0, np.zeros_like(x0), max(_FIRST_RHO * smoothness, _TINY))
@@ -92,27 +92,29 @@ class Asynchronous(Algorithm[State]):
         rank = view.rank
         table = state.table.copy()
         for message in inbox.messages[inbox.valid]:
-            theirs = message.reshape(table.shape)
-            newer = theirs[:, _VERSION] > table[:, _VERSION]
-            newer[rank] = False
-            table[newer] = theirs[newer]
+            received_table = message.reshape(table.shape)
+            is_newer = received_table[:, _VERSION] > table[:, _VERSION]
+            is_newer[rank] = False
+            table[is_newer] = received_table[is_newer]
         solutions, slopes = np.hsplit(table[:, _VECTORS:], 2)
         rho = _choose_rho(task, solutions, slopes, float(table[:, _SMOOTHNESS].max()))
-        shrunk = free(self.penalty, task.intercepts).prox((solutions + slopes / rho).T, 1 / rho)
-        model = shrunk[:, rank].copy()
+        models = free(self.penalty, task.intercepts).prox((solutions + slopes / rho).T, 1 / rho)
+        model = models[:, rank].copy()
         table[rank, _VECTORS:] = np.concatenate(solve_locally(task, model, solutions[rank], slopes[rank], rho))
-        # The round, and not a count of steps, so that a rank which returns with an old state is heard at once.
+        # The version counts rounds and not steps, so records of a rank that resumes an old state are accepted at once.
         table[rank, _VERSION] = view.round + 2
         return State(model, table)
 
 
 def _choose_rho(task: Task, solutions: Mat, slopes: Mat, smoothness: float) -> float:
-    """Return the inverse step size, from Z' and Y' (T, d) and the largest Lipschitz constant that is known."""
+    """Return the inverse step size rho, from Z' and Y' (T, d) and the largest known Lipschitz constant."""
     smoothness = max(smoothness, _TINY)
     if not is_solvable(task):
         return smoothness
-    coupled = penalised(task.dim, 1, task.intercepts)
-    ratio = float(np.linalg.norm(slopes[:, coupled])) / max(float(np.linalg.norm(solutions[:, coupled])), _TINY)
+    is_penalised = penalised(task.dim, 1, task.intercepts)
+    ratio = float(np.linalg.norm(slopes[:, is_penalised])) / max(
+        float(np.linalg.norm(solutions[:, is_penalised])), _TINY
+    )
     return min(max(_BALANCE * ratio, _LEAST_RHO * smoothness), _MOST_RHO * smoothness)
 
 

@@ -13,15 +13,16 @@ from dmtl.core.types import Mat, Vec
 __all__ = ["ascend", "ascend_active", "order"]
 
 _ACTIVE_SWEEPS = 4
-"""The most sweeps over the active rows for each sweep over all rows that they replace. More hardly save rounds."""
+"""The maximum number of sweeps over the active rows that replace one full sweep. More sweeps hardly save rounds."""
 _OPTIMAL = 1e-9
-"""The step below which a dual counts as optimal. With 0, rounding would decide which rows are drawn."""
+"""The step length below which a dual counts as optimal. With 0, rounding would decide which rows are drawn."""
 
 
 def ascend(task: Dual, alpha: Vec, c: Vec, mu: float | Vec, rows: NDArray[np.intp]) -> tuple[Vec, Vec]:
     """Take steps on the dual of min over w of f(w) + 1/2 sum_j mu_j (w_j - c_j)^2, one for each of ``rows`` in turn.
 
-    ``mu`` is a number or has one for each parameter (d,). Returns the duals alpha (m,) and the model w(alpha) (d,).
+    ``mu`` is a scalar or has one entry per parameter (d,). The result is the duals alpha (m,) and the model w(alpha)
+    (d,).
 
     f(w) = 1/m sum_i phi_i(x_i'w) + ridge/2 |w|^2, so with nu = mu + ridge > 0 the dual is, up to a constant,
     D(alpha) = -1/m sum_i phi_i*(-alpha_i) - 1/2 sum_j nu_j w_j^2, w = w(alpha) = (mu c + 1/m sum_i alpha_i x_i) / nu.
@@ -38,7 +39,7 @@ def ascend(task: Dual, alpha: Vec, c: Vec, mu: float | Vec, rows: NDArray[np.int
 
 
 def ascend_active(task: Dual, alpha: Vec, c: Vec, mu: Vec, steps: int, rng: np.random.Generator) -> tuple[Vec, Vec]:
-    """Take at most so many ``steps`` of ``ascend``, in random order, on the rows whose duals are not optimal.
+    """Take at most ``steps`` steps of ``ascend``, in random order, on the rows whose duals are not optimal.
 
     With the hinge loss most duals rest at a bound. All rows are tested again before each sweep, so the limit is the
     same. With a smooth loss all rows are active.
@@ -58,7 +59,7 @@ def ascend_active(task: Dual, alpha: Vec, c: Vec, mu: Vec, steps: int, rng: np.r
 
 
 def _prepare_sweeps(task: Dual, alpha: Vec, c: Vec, mu: float | Vec) -> tuple[Mat, Vec]:
-    """Return the change of the model by each dual (m, d), and the model w(alpha) (d,)."""
+    """Return the change of the model per unit of each dual variable (m, d), and the model w(alpha) (d,)."""
     nu = mu + task.ridge
     moves = task.rows / (len(alpha) * nu)
     return moves, mu / nu * c + alpha @ moves
@@ -69,17 +70,17 @@ def _sweep(task: Dual, alpha: Vec, w: Vec, moves: Mat, rows: NDArray[np.intp]) -
     x = task.rows
     take_step = task.dual_step
     for row in rows.tolist():
-        feature = x[row]
+        features = x[row]
         move = moves[row]
-        old = alpha.item(row)
-        # ``dot`` has the bits of ``@``, and is called in less than half the time.
-        new = take_step(row, old, float(feature.dot(w)), float(feature.dot(move)))
-        if new != old:
-            alpha[row] = new
-            w += (new - old) * move
+        old_dual = alpha.item(row)
+        # ``dot`` is bitwise equal to ``@``, and is called in less than half the time.
+        new_dual = take_step(row, old_dual, float(features.dot(w)), float(features.dot(move)))
+        if new_dual != old_dual:
+            alpha[row] = new_dual
+            w += (new_dual - old_dual) * move
 
 
-def order(rng: np.random.Generator, rows: int, steps: int) -> NDArray[np.intp]:
-    """Return the row of each of ``steps`` steps: random permutations in turn, the last one cut short."""
-    sweeps = -(-steps // rows)
-    return np.concatenate([rng.permutation(rows) for _ in range(sweeps)] or [np.empty(0, np.intp)])[:steps]
+def order(rng: np.random.Generator, row_count: int, steps: int) -> NDArray[np.intp]:
+    """Return one row index per step, from consecutive random permutations of which the last is truncated."""
+    sweeps = -(-steps // row_count)
+    return np.concatenate([rng.permutation(row_count) for _ in range(sweeps)] or [np.empty(0, np.intp)])[:steps]

@@ -1,4 +1,4 @@
-"""MOCHA with learned relations: ADMM whose local step is coordinate ascent on the dual, so the loss may have kinks."""
+"""MOCHA with learned relations: ADMM whose local step is dual coordinate ascent, so the loss may be non-smooth."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ __all__ = ["DualAlternating"]
 
 @dataclass(frozen=True, slots=True)
 class DualAlternating(Alternating):
-    """``Alternating`` with inexact local solves, each of which goes on from the duals of the one before it."""
+    """ADMM with inexact local solves, each of which is warm-started from the duals of the previous solve."""
 
     budget: Callable[[np.random.Generator, int], int] = field(kw_only=True, repr=False)
-    """Returns the number of coordinate steps in one solve, for so many rows."""
+    """A function that draws the number of coordinate steps in one solve, given the number of rows."""
 
     needs: ClassVar[Needs] = NEEDS & ~Needs.SMOOTH | Needs.DUAL
     stackable: ClassVar[bool] = False
     _convergence: ClassVar[Convergence] = Convergence()
 
     def lacks(self, task: Task) -> str:
-        """Return what a certificate needs."""
+        """Return the setting that a certificate requires, since this form has no certificate."""
         return "relations=graph"
 
     def _can_solve(self, task: Task) -> bool:
@@ -46,11 +46,11 @@ class DualAlternating(Alternating):
         return state._replace(rho=0.0, alpha=np.zeros(len(cast(Dual, task).rows), state.x.dtype))
 
     def _minimise(self, state: State, centre: Vec, task: Task, view: View) -> tuple[State, Vec]:
-        """Take the coordinate steps.
+        """Take dual coordinate steps on the local problem, and return the new state and the model (d,).
 
         An intercept has no multiplier, so it is only pulled to its last value, and any pull gives the same limit. With
-        rho it would creep for hundreds of steps beside many features. With rho over the squared length of a row it
-        would take up half of each coordinate step. Its pull is the geometric mean of the two.
+        a pull of rho, it would need hundreds of steps if there are many features. With rho over the squared length of a
+        row, it would absorb half of each coordinate step. Its pull is the geometric mean of the two.
         """
         alpha = cast(Vec, state.alpha)
         rng = view.rng(Purpose.BATCH)

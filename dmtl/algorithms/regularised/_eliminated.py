@@ -18,40 +18,41 @@ from dmtl.core.types import Inbox, Mix, Needs, Recovery, Task, Vec, View
 __all__ = ["Eliminated", "State"]
 
 _ROUNDING = 100
-"""A rise of that many units of rounding counts as 0."""
+"""An increase of the objective by up to this many rounding errors counts as 0."""
 _WIDEST = 100
-"""most parameters for which the triangle of a matrix is sent in place of a vector"""
+"""The largest number of parameters for which ranks send the upper triangle of a matrix in place of a vector."""
 
 
 class State(NamedTuple):
     """The model, the mean, and the Newton system in progress."""
 
     x: Vec
-    """(d,) the model: the best one for the mean ``z``"""
+    """The model (d,), which is optimal for the mean ``z``."""
     z: Vec
-    """(p,) the mean of all models, without intercepts"""
+    """The mean (p,) of all models, without intercepts."""
     value: float
-    """this rank's term of the objective at ``z``"""
+    """This rank's term of the objective at ``z``."""
     kept: Vec
-    """(p,) the last mean at which the objective had fallen"""
+    """The last accepted mean (p,), at which the objective had fallen. ``kept_value`` is this rank's term there."""
     kept_value: float
     mean: Averaging
-    """the triangle of the system, its right side, and the rise of the objective from ``kept`` to ``z``"""
+    """The average of the system's upper triangle, its right-hand side, and the objective's rise from ``kept`` to ``z``.
+    """
     missed: Vec
-    """(1,) 1 if a message that this average depends on was missing, else 0"""
+    """A flag (1,) that is 1 if a message on which this average depends was missing, and 0 otherwise."""
     steps: int
 
 
 @dataclass(frozen=True, slots=True)
 class Eliminated(Accelerated[Any]):
-    """The mean-regularised problem by Newton steps; by the ``lifted`` form for tasks without a small Hessian.
+    """Newton's method for the mean-regularised problem. Tasks without a small Hessian use the ``lifted`` form.
 
     phi_t(z) = min_w f_t(w) + strength/2 |w - z|^2 has the gradient g_t = strength (z - w_t) and the Hessian
     S_t = strength (H_t + strength I)^-1 H_t, a Schur complement. The ranks average S_t and S_t z - g_t, and each solves
     for the next z. So quadratic losses need one average. A step after which sum_t phi_t has risen is halved.
 
-    The new z is a function of the averages alone, so that differences between ranks by rounding do not add up. The news
-    of a missing message travels as fast as its effect on the average; a rank that has it keeps its z.
+    The new z is a function of the averages alone, so that differences between ranks by rounding do not add up. The flag
+    for a missing message spreads as fast as the error in the average, and a rank that receives the flag keeps its z.
     """
 
     strength: float
@@ -62,7 +63,7 @@ class Eliminated(Accelerated[Any]):
     first_question: ClassVar[int] = 2
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return (1, p (p + 3) / 2 + 2), p the number of parameters that are no intercepts."""
+        """Return (1, p (p + 3) / 2 + 2), where p is the number of parameters other than intercepts."""
         p = task.dim - task.intercepts
         return (1, length(p) + p + 2) if self._suits(task) else self.lifted.message_shape(task)
 
@@ -71,11 +72,11 @@ class Eliminated(Accelerated[Any]):
         if not self._suits(task):
             return self.lifted.init(x0, task, view)
         z = np.zeros(task.dim - task.intercepts, x0.dtype)
-        start = State(x0, z, np.inf, z, np.inf, Averaging(z), np.zeros(1, x0.dtype), 0)
-        return self._at(start, z, task)._replace(x=x0)
+        initial_state = State(x0, z, np.inf, z, np.inf, Averaging(z), np.zeros(1, x0.dtype), 0)
+        return self._at(initial_state, z, task)._replace(x=x0)
 
     def send(self, state: Any, view: View) -> tuple[Vec, ...]:
-        """Send the average in progress, and whether it lacks a message."""
+        """Send the average in progress and the flag for a missing message."""
         if not isinstance(state, State):
             return self.lifted.send(state, view)
         return (np.concatenate((state.mean.x, state.missed)),)
@@ -86,9 +87,9 @@ class Eliminated(Accelerated[Any]):
             return self.lifted.step(state, inbox, mix, task, view)
         roots = self.lifted.info.roots
         if not state.mean.complete(roots):
-            received = inbox.messages[:, 0]
-            missed = np.maximum(state.missed, np.where(inbox.valid, received[:, -1] != 0, True).any())
-            state = state._replace(mean=state.mean.updated(received[:, :-1], inbox.valid, roots), missed=missed)
+            messages = inbox.messages[:, 0]
+            missing_flag = np.maximum(state.missed, np.where(inbox.valid, messages[:, -1] != 0, True).any())
+            state = state._replace(mean=state.mean.updated(messages[:, :-1], inbox.valid, roots), missed=missing_flag)
         return self._newton_step(state, task) if state.mean.complete(roots) else state
 
     def steps_taken(self, state: Any) -> int | None:
@@ -96,19 +97,19 @@ class Eliminated(Accelerated[Any]):
         return state.steps if isinstance(state, State) else None
 
     def trial(self, task: Task, warm: bool) -> int:
-        """Return the rounds of one step; of three from the mean 0, unless the loss is quadratic."""
-        quadratic = isinstance(task, Proximable) and task.direct_prox
-        return self._suits(task) * max(len(self.lifted.info.roots), 1) * (1 if warm or quadratic else 3)
+        """Return the rounds of one step, or of three for a cold start with a non-quadratic loss; 0 in the lifted form."""
+        is_quadratic = isinstance(task, Proximable) and task.direct_prox
+        return self._suits(task) * max(len(self.lifted.info.roots), 1) * (1 if warm or is_quadratic else 3)
 
     def warmed(self, state: Any, task: Task, view: View) -> Any:
-        """Keep the mean, and forget the objective of the other settings."""
+        """Keep the mean, and discard the objective value of the previous settings."""
         return self._at(state._replace(kept_value=np.inf), state.z, task)
 
     def _suits(self, task: Task) -> bool:
         return has_hessian(task) and task.intercepts < task.dim <= _WIDEST
 
     def _newton_step(self, state: State, task: Task) -> State:
-        """Go to the next mean, given the complete average."""
+        """Move to the next mean, given the complete average. If the objective has risen, halve the last step."""
         p = len(state.z)
         mean = state.mean.x.astype(np.float64)
         if state.missed[0]:
@@ -131,16 +132,16 @@ class Eliminated(Accelerated[Any]):
         x = minimise_pulled_loss(task, state.x, centre, pull)
         value = pulled_loss(task, x, centre, pull)
         hessian = cast(Curved, task).curvature(x)
-        # What is left of the local gradient takes part: a strong pull would multiply the rounding of x - z.
-        slope = task.grad(x)
-        solved = np.linalg.solve(
-            pulled_hessian(hessian, pull), np.column_stack((hessian[:, :p], slope + hessian @ (centre - x)))
+        # The residual local gradient is included, because a strong pull would amplify the rounding error of x - z.
+        local_gradient = task.grad(x)
+        solution = np.linalg.solve(
+            pulled_hessian(hessian, pull), np.column_stack((hessian[:, :p], local_gradient + hessian @ (centre - x)))
         )
-        schur = self.strength * solved[:p, :p]
-        gradient = self.strength * solved[:p, p]
-        # Damped by more than the rounding of an average, so that z stays where no loss holds it.
-        least = eps * min(self.strength, hessian.diagonal().max()) or 1.0
-        schur = schur + np.diag(eps**0.5 * schur.diagonal() + least)
+        schur = self.strength * solution[:p, :p]
+        gradient = self.strength * solution[:p, p]
+        # The damping exceeds the rounding error of an average, so that z does not move where all losses are flat.
+        min_damping = eps * min(self.strength, hessian.diagonal().max()) or 1.0
+        schur = schur + np.diag(eps**0.5 * schur.diagonal() + min_damping)
         rise = value - state.kept_value - _ROUNDING * eps * abs(value) if state.kept_value < np.inf else -1.0
         terms = np.concatenate((triangle(schur), schur @ z - gradient, [rise])).astype(z.dtype)
         return state._replace(x=x, z=z, value=value, mean=Averaging(terms), missed=np.zeros_like(state.missed))

@@ -22,7 +22,7 @@ _ENGINES: dict[str, Engine] = {
 
 
 def check_engine(method: str, engine: str, penalty: Penalty) -> None:
-    """Raise ConfigError for an unknown engine, or one that cannot solve the lifted form of that penalty."""
+    """Raise ConfigError if the engine is unknown or cannot solve the lifted form of the penalty."""
     if engine not in _ENGINES:
         raise unknown(f"engine of '{method}'", engine, sorted(_ENGINES))
     check_lift(method, penalty)
@@ -31,5 +31,5 @@ def check_engine(method: str, engine: str, penalty: Penalty) -> None:
 
 
 def make_lifted(penalty: Penalty, engine: str, info: GraphInfo) -> Lifted:
-    """Return the lifted form of a penalty on that graph, solved by 'nids', 'pg-extra', 'extra' or 'dadmm'."""
+    """Return the lifted form of a penalty on the graph, solved by 'nids', 'pg-extra', 'extra' or 'dadmm'."""
     return Lifted(_ENGINES[engine], lift_of(penalty, info.ranks), info)

@@ -19,20 +19,20 @@ __all__ = ["Factorised", "State"]
 
 
 class State(NamedTuple):
-    """Factor, coordinates and gradient tracker of a task."""
+    """The common factor, the coordinates and the gradient tracker of one task."""
 
     x: Vec
-    """(d,) the model U v"""
+    """The model U v (d,)."""
     basis: Mat
-    """(d, rank) U, this rank's copy"""
+    """This rank's copy of U (d, rank)."""
     v: Vec
-    """(rank,) the task's coordinates"""
+    """The task's coordinates (rank,)."""
     ahead: Mat
-    """(d, rank) U - mu Y, which is sent"""
+    """The factor after its gradient step, U - mu Y (d, rank), which is sent to the neighbours."""
     y: Mat
-    """(d, rank) Y, the tracker: this rank's estimate of the mean gradient"""
+    """The tracker Y (d, rank), which is this rank's estimate of the mean gradient."""
     g: Mat
-    """(d, rank) the gradient that the tracker contains"""
+    """The local gradient (d, rank) that was last added to the tracker."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class Factorised(Algorithm[State]):
     The problem is not convex, but a stationary point is the minimiser of the convex one, over all W, where
     |[grad f_1(w_1) .. grad f_T(w_T)]|_2 <= strength. That certificate fails where rank is below that of the
     minimiser; for larger ranks it is not proven to hold. A screen, a malicious or a lost message breaks the invariant.
-    Differences from the papers: U starts at a matrix that all ranks draw alike, because 0 is a stationary point; each
+    Differences from the papers: U starts at the same random matrix on all ranks, because 0 is a stationary point; each
     rank has its own default of mu.
 
     Message: the columns of U - mu Y and those of Y, d numbers each, f = 2 rank.
@@ -58,13 +58,14 @@ class Factorised(Algorithm[State]):
     """
 
     ranks: int
-    """T, the number of tasks"""
+    """The number of tasks T."""
     strength: Strength
-    """weight of the trace norm, at least 0"""
+    """The weight of the trace norm, at least 0."""
     rank: int = 5
     """columns of U"""
     step_size: Schedule | None = None
-    """mu; default: 1 / (4 L max(1, |v_t|^2)), L the Lipschitz constant of the task's gradient"""
+    """The step size mu. The default is 1 / (4 L max(1, |v_t|^2)), with the Lipschitz constant L of the task's gradient.
+    """
 
     needs: ClassVar[Needs] = Needs.FRESH | Needs.UNDIRECTED | Needs.DOUBLY_STOCHASTIC | Needs.SMOOTH | Needs.CURVED
     consensus: ClassVar[bool] = True
@@ -74,7 +75,7 @@ class Factorised(Algorithm[State]):
         return 2 * self.rank, task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start at a factor that all ranks draw alike; ``x0`` is not used."""
+        """Start at a random factor that is the same on all ranks. The values of ``x0`` are not used."""
         basis = common_basis(x0, self.rank, view)
         x, v, g = self._gradient(basis, np.zeros(self.rank), task)
         return self._adapt(x, basis, v, g, g, task, view.round)
@@ -89,10 +90,10 @@ class Factorised(Algorithm[State]):
         return Payload.OTHER
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Average both, then add the change of the local gradient to the tracker."""
-        mixed = np.stack([mix(row) for row in range(2 * self.rank)], axis=1)
-        basis = mixed[:, : self.rank]
-        y = mixed[:, self.rank :]
+        """Average the factor and the tracker, then add the change of the local gradient to the tracker."""
+        averages = np.stack([mix(row) for row in range(2 * self.rank)], axis=1)
+        basis = averages[:, : self.rank]
+        y = averages[:, self.rank :]
         x, v, g = self._gradient(basis, state.v, task)
         return self._adapt(x, basis, v, y + (g - state.g), g, task, view.round + 1)
 
@@ -104,6 +105,7 @@ class Factorised(Algorithm[State]):
         return x, v, g.astype(basis.dtype)
 
     def _adapt(self, x: Vec, basis: Mat, v: Vec, y: Mat, g: Mat, task: Task, round: int) -> State:
+        """Return the state in which the factor to be sent has taken a gradient step along the tracker ``y``."""
         if self.step_size is not None:
             mu = rate(self.step_size, round)
         else:

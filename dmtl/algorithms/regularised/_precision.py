@@ -18,50 +18,58 @@ __all__ = ["Coupled", "DualState", "Precision", "check_precision", "last_receive
 
 
 def check_precision(name: str, strength: float, delta: float) -> None:
-    """Raise ConfigError unless strength K is positive semidefinite."""
+    """Raise ConfigError unless ``strength`` and ``delta`` are finite and non-negative, as convexity requires."""
     for field, value in (("strength", strength), ("delta", delta)):
         if not (math.isfinite(value) and value >= 0):
             raise ConfigError(f"{name!r} has {field}={value}. It must be a finite number of at least 0.")
 
 
 class Precision(NamedTuple):
-    """strength K, K = L_a + delta I, L_a the Laplacian of the graph with its edge weights a (1 if it has none).
+    """The matrix strength K that couples the tasks, where K = L_a + delta I.
 
-    It couples the parameters of features, and leaves the intercepts free: the last ``Task.intercepts`` ones. In
-    tr(W K W') the matrix W does not have their rows.
+    L_a is the Laplacian of the graph with its edge weights a, which are 1 if the graph has none.
+
+    The matrix couples the coefficients of features, and not the intercepts, which are the last ``Task.intercepts``
+    parameters. In tr(W K W') the matrix W does not have their rows.
     """
 
     strength: float
     delta: float
 
     def width(self, view: View) -> float:
-        """Return strength sum_s |K_ts| = strength (2 deg_t + delta); diag of these is at least strength K."""
+        """Return strength sum_s |K_ts| = strength (2 deg_t + delta).
+
+        The diagonal matrix of these sums bounds strength K.
+        """
         return self.strength * (2 * number(view.couplings.sum()) + self.delta)
 
-    def force(self, task: Task, local: Vec, received: Mat, view: View) -> Vec:
-        """Return strength sum_s K_ts w_s (d,), from the local and the neighbours' models (k, d); 0 for intercepts."""
+    def force(self, task: Task, local_model: Vec, neighbour_models: Mat, view: View) -> Vec:
+        """Return the coupling's gradient strength sum_s K_ts w_s (d,), which is 0 for intercepts.
+
+        ``local_model`` (d,) is this rank's model, and ``neighbour_models`` (k, d) holds the models of its neighbours.
+        """
         a = view.couplings
-        gradient: Vec = self.strength * (self.delta * local + (a.sum() * local - a @ received))
+        gradient: Vec = self.strength * (self.delta * local_model + (a.sum() * local_model - a @ neighbour_models))
         gradient[task.dim - task.intercepts :] = 0
         return gradient
 
     def floor(self, task: Task) -> Vec:
-        """Return g (d,), which bounds the curvature of coupling and ridge from below: strength delta + ridge, or ridge.
+        """Return a lower bound g (d,) on the curvature of the coupling plus the task's ridge.
 
-        The ridge alone is for intercepts.
+        The bound is strength delta + ridge for a feature, and ridge for an intercept.
         """
         g = np.full(task.dim, self.strength * self.delta + cast(Dual, task).ridge)
         g[task.dim - task.intercepts :] = cast(Dual, task).ridge
         return g
 
     def lacks(self, task: Task) -> str:
-        """Return what a certificate needs and this task lacks; empty where there is one."""
+        """Return the requirement of a certificate that the task does not meet, or an empty string."""
         if (self.floor(task) > 0).all():
             return ""
         return "a strongly convex task: give it a ridge, as in --loss hinge:l2=0.01"
 
-    def certificate(self, task: Task, local: Vec, received: Mat, alpha: Vec, view: View) -> float:
-        """Return this rank's term of a bound: the sum over all ranks is at least P(W) - min P, for any alphas.
+    def certificate(self, task: Task, local_model: Vec, neighbour_models: Mat, alpha: Vec, view: View) -> float:
+        """Return this rank's term of the duality gap. The sum over all ranks is at least P(W) - min P, for any alphas.
 
         P(W) = sum_t f_t(w_t) + strength/2 tr(W K W'), f_t(w) = 1/m sum_i phi_i(x_i'w) + ridge/2 |w|^2. The term is
         1/m sum_i (phi_i(z_i) + phi_i*(-alpha_i) + alpha_i z_i) + sum_j r_j^2 / (2 g_j),  z = X w,
@@ -71,41 +79,41 @@ class Precision(NamedTuple):
         it in all tasks: strength K + ridge I, or ridge I for an intercept. It is infinite where a g_j is 0.
         """
         dual = cast(Dual, task)
-        floor = self.floor(task)
-        if not (floor > 0).all():
+        min_curvature = self.floor(task)
+        if not (min_curvature > 0).all():
             return math.inf
         x = np.asarray(dual.rows, np.float64)  # The terms almost cancel, so they need double precision.
-        w = np.asarray(local, np.float64)
+        w = np.asarray(local_model, np.float64)
         pull = np.asarray(alpha, np.float64) @ x / len(x)
-        rest = self.force(task, w, np.asarray(received, np.float64), view) + dual.ridge * w - pull
-        bare = task.loss(local) - dual.ridge / 2 * float(w @ w)
-        return bare + dual.conjugate(alpha) + float(w @ pull) + float(np.sum(rest**2 / floor)) / 2
+        residual = self.force(task, w, np.asarray(neighbour_models, np.float64), view) + dual.ridge * w - pull
+        data_loss = task.loss(local_model) - dual.ridge / 2 * float(w @ w)
+        return data_loss + dual.conjugate(alpha) + float(w @ pull) + float(np.sum(residual**2 / min_curvature)) / 2
 
 
-def last_received(received: Mat, inbox: Inbox) -> Mat:
-    """Replace the models in ``received`` (k, d) by the valid ones of this round."""
-    last: Mat = np.where(inbox.valid[:, None], inbox.messages[:, 0], received)
-    return last
+def last_received(previous_models: Mat, inbox: Inbox) -> Mat:
+    """Return the neighbours' models (k, d), each replaced by this round's message if that is valid."""
+    models: Mat = np.where(inbox.valid[:, None], inbox.messages[:, 0], previous_models)
+    return models
 
 
 class DualState(Protocol):
-    """What a dual method with this coupling carries from round to round."""
+    """The state that a dual method with this coupling carries from round to round."""
 
     @property
     def x(self) -> Vec:
-        """(d,) the model"""
+        """The model (d,)."""
 
     @property
     def alpha(self) -> Vec:
-        """(m,) a dual variable per row"""
+        """The dual variable of each row (m,)."""
 
     @property
     def sent(self) -> Vec:
-        """(d,) the model in the last message"""
+        """The model (d,) in the last message that this rank sent."""
 
     @property
     def received(self) -> Mat:
-        """(k, d) the last model of each neighbour; the local one for an absent neighbour"""
+        """The last model of each neighbour (k, d). The local model stands in for an absent neighbour."""
 
 
 D = TypeVar("D", bound=DualState)
@@ -122,7 +130,7 @@ class Coupled(Certified[D]):
     needs: ClassVar[Needs] = Needs.DUAL | Needs.EDGEWISE | Needs.UNDIRECTED | Needs.UNSCREENED
 
     def exposure(self) -> str:
-        """The pull of a neighbour grows with its message."""
+        """Return a warning that the method has no defence, because a neighbour's pull grows with its message."""
         return "has no defence: the pull of a malicious message is unbounded."
 
     @property
@@ -135,16 +143,16 @@ class Coupled(Certified[D]):
         return Precision(self.strength, self.delta)
 
     def lacks(self, task: Task) -> str:
-        """What a certificate needs: strong convexity."""
+        """Return the requirement of a certificate, strong convexity, if the task lacks it, or else an empty string."""
         return self.precision.lacks(task)
 
     def certificate(self, state: D, task: Task, view: View) -> float:
-        """This rank's term of a bound: the sum is at least P(W) - min P, W the models sent in the last round.
+        """Return this rank's term of a bound on P(W) - min P, where W holds the models sent in the last round.
 
-        It holds if all messages of that round arrived. See ``Precision.certificate``.
+        The sum of all terms is such a bound if all messages of that round arrived. See ``Precision.certificate``.
         """
         return self.precision.certificate(task, state.sent, state.received, state.alpha, view)
 
     def certified_model(self, state: D) -> Vec:
-        """The model in the last message."""
+        """Return the model in the last message that this rank sent."""
         return state.sent

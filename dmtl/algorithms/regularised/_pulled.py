@@ -1,6 +1,6 @@
 """A task's loss with a quadratic pull on some of its parameters, minimised by Newton's method.
 
-``Task.prox`` pulls all parameters alike. Penalties leave intercepts free, and an intercept that is pulled to its last
+``Task.prox`` pulls all parameters equally. Penalties leave intercepts free, and an intercept that is pulled to its last
 value moves slowly wherever a feature is constant within the task: solvers then need several times the steps.
 """
 
@@ -18,16 +18,17 @@ from dmtl.core.types import Mat, Task, Vec
 __all__ = ["has_hessian", "is_solvable", "minimise_pulled_loss", "pulled_hessian", "pulled_loss"]
 
 LARGEST = 300
-"""most parameters of a task whose Hessian is formed and solved"""
+"""The largest number of parameters for which a task's Hessian is formed and solved."""
 _SOLVED = 1e-4
-"""share of the first gradient that may remain; callers start from their last solution, so the error vanishes"""
+"""The fraction of the initial gradient that may remain. Callers start from their last solution, so the error vanishes.
+"""
 _FLAT = 1e-13
-"""share of each diagonal entry that is added to it, because a loss without a ridge may be flat"""
+"""The fraction by which each diagonal entry of a Hessian is increased, because a loss without a ridge may be flat."""
 _TINY = 1e-100
 
 
 def has_hessian(task: Task) -> bool:
-    """Return whether the task knows its Hessian, and that is small enough to be solved in every step."""
+    """Return whether the task provides a Hessian that is small enough to be solved in every step."""
     return isinstance(task, Curved) and task.dim <= LARGEST
 
 
@@ -42,9 +43,9 @@ def pulled_loss(task: Task, w: Vec, centre: Vec, pull: Vec) -> float:
 
 
 def pulled_hessian(hessian: Mat, pull: Vec) -> Mat:
-    """Return the Hessian (d, d) of ``pulled_loss`` from that of the task; it is never singular."""
-    regularised: Mat = hessian + np.diag(pull + _FLAT * hessian.diagonal() + _TINY)
-    return regularised
+    """Return the Hessian (d, d) of ``pulled_loss``, given the task's ``hessian``. The result is never singular."""
+    damped_hessian: Mat = hessian + np.diag(pull + _FLAT * hessian.diagonal() + _TINY)
+    return damped_hessian
 
 
 def minimise_pulled_loss(task: Task, start: Vec, centre: Vec, pull: Vec) -> Vec:
@@ -53,10 +54,10 @@ def minimise_pulled_loss(task: Task, start: Vec, centre: Vec, pull: Vec) -> Vec:
     def compute_gradient(w: Vec) -> Vec:
         return task.grad(w) + pull * (w - centre)
 
-    def solve(w: Vec, gradient: Vec) -> Vec:
+    def solve_newton_system(w: Vec, gradient: Vec) -> Vec:
         return np.linalg.solve(pulled_hessian(cast(Curved, task).curvature(w), pull), gradient).astype(w.dtype)
 
-    # Without it a start that is optimal up to rounding would be improved in the noise of the gradient.
+    # Without the smoothness, a start that is optimal up to rounding would take steps along the gradient's noise.
     smoothness = (task.smoothness if isinstance(task, Smooth) else 0.0) + number(pull.max())
-    function = Function(lambda w: pulled_loss(task, w, centre, pull), compute_gradient, solve, smoothness)
+    function = Function(lambda w: pulled_loss(task, w, centre, pull), compute_gradient, solve_newton_system, smoothness)
     return newton(function, start, tolerance=_SOLVED)

@@ -24,32 +24,32 @@ from dmtl.core.types import Inbox, Mix, Needs, Recovery, Task, Vec, View
 __all__ = ["NEEDS", "Replicated", "State", "make_replicated"]
 
 NEEDS = Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.STATIC | Needs.SMOOTH
-"""needs of every replicated method"""
+"""The requirements of every replicated method."""
 
 
 class State(NamedTuple):
     """This task's column of the central method's matrices, and the sum in progress."""
 
     x: Vec
-    """(d,) the model"""
+    """The model (d,)."""
     w: Vec
-    """(D,) the column of W"""
+    """The column (D,) of the iterate W."""
     z: Vec
-    """(D,) the column of Z, at which the gradient was taken"""
+    """The column (D,) of Z, at which the gradient was taken."""
     v: Vec
-    """(D,) z - eta grad f(z)"""
+    """The input (D,) of the proximal map, z - eta grad f(z)."""
     slope: Vec
-    """(D,) this column of an element of the penalty's subdifferential at W; infinite before the first step"""
+    """The column (D,) of a subgradient of the penalty at W. It is infinite before the first step."""
     t: float
-    """momentum"""
+    """The momentum parameter of FISTA."""
     smoothness: Largest
-    """(q + 1,) the largest Lipschitz constant so far, in all entries"""
+    """The largest Lipschitz constant so far, repeated in all q + 1 entries of a message."""
     mean: Averaging
-    """the average of the summaries of v, and of the restart criterion, last"""
+    """The average in progress of the summaries of v, followed by that of the restart criterion."""
     rho: float | None = None
-    """that of ``Alternating``; None: the steps are those of FISTA"""
+    """The penalty parameter of ADMM in ``Alternating``, or None if the steps are those of FISTA."""
     alpha: Vec | None = None
-    """(m,) the dual variable of each row, in ``DualAlternating``"""
+    """The dual variable of each row (m,), which only ``DualAlternating`` uses."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,25 +73,25 @@ class Replicated(Certified[State]):
 
     @property
     def recovery(self) -> Recovery:
-        """Groups of a hierarchy name ranks, and survivors are numbered anew."""
-        grouped = isinstance(self.penalty, Rooted) and self.penalty.finest.any()
-        return Recovery.STOPS if grouped else Recovery.RESTARTS
+        """The reaction to a lost rank. A run with groups stops, since groups name ranks and survivors are renumbered."""
+        has_groups = isinstance(self.penalty, Rooted) and self.penalty.finest.any()
+        return Recovery.STOPS if has_groups else Recovery.RESTARTS
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, q + 1), for a summary and the restart criterion."""
         return 1, self._free(self.penalty, task, 0).length(self.penalty.copies * task.dim) + 1
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start at ``x0``; of two parts, the lower one starts at 0."""
+        """Start at ``x0``. If a model has two parts, the second one starts at 0."""
         w = np.zeros(self.penalty.copies * len(x0), x0.dtype)
         w[: len(x0)] = x0
-        local = np.full(self.message_shape(task)[1], self._measure_curvature(task), x0.dtype)
-        state = State(x0, w, w, w, np.full_like(w, np.inf), 1.0, Largest(local), Averaging(local))
+        local_smoothness = np.full(self.message_shape(task)[1], self._measure_curvature(task), x0.dtype)
+        state = State(x0, w, w, w, np.full_like(w, np.inf), 1.0, Largest(local_smoothness), Averaging(local_smoothness))
         state = self._prepare_state(state, task)
         return self._begin_first_sum(state, task, view) if self._knows_smoothness(state) else state
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
-        """Send the average in progress; in the first rounds the largest Lipschitz constant."""
+        """Send the average in progress or, in the first rounds, the largest Lipschitz constant so far."""
         return (state.mean.x if self._knows_smoothness(state) else state.smoothness.x,)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -107,14 +107,14 @@ class Replicated(Certified[State]):
         return self._proximal_step(state, mean.x * self.info.ranks, task, view)
 
     def lacks(self, task: Task) -> str:
-        """Return what is missing: a bound for the penalty, or a modulus of the task."""
+        """Return the requirement of a certificate that the penalty or the task does not meet, or an empty string."""
         if not has_gap(self.penalty):
             return f"a penalty of which at most one part couples the tasks, and not {type(self.penalty).__name__}"
-        known = task.strong_convexity > 0
-        return "" if known else "a strongly convex task: give it a ridge, as in --loss logistic:l2=0.01"
+        is_strongly_convex = task.strong_convexity > 0
+        return "" if is_strongly_convex else "a strongly convex task: give it a ridge, as in --loss logistic:l2=0.01"
 
     def certificate(self, state: State, task: Task, view: View) -> float:
-        """Return this rank's term, exact up to the rounding of the averages; it costs one gradient."""
+        """Return this rank's term of the gap bound, exact up to the rounding of the averages. It costs one gradient."""
         if not np.isfinite(state.slope).all():
             return np.inf
         grad = task.grad(state.x)
@@ -125,7 +125,7 @@ class Replicated(Certified[State]):
         return state.x
 
     def rate(self, state: State) -> float:
-        """Return eta, once the largest Lipschitz constant is known."""
+        """Return the step size eta, once the largest Lipschitz constant is known."""
         return 1 / (self.penalty.copies * float(state.smoothness.x[0]))
 
     def is_due(self, state: State) -> bool:
@@ -133,15 +133,15 @@ class Replicated(Certified[State]):
         return self._knows_smoothness(state) and state.mean.done + 1 >= len(self.info.roots)
 
     def extract_summaries(self, state: State, total: Vec) -> Vec:
-        """Return the sum of the summaries, from the sum ``total`` of all that the ranks average."""
+        """Return the summed summaries: the ``total`` over all ranks without the restart criterion."""
         return total[:-1]
 
     def _measure_curvature(self, task: Task) -> float:
-        """Return the task's Lipschitz constant, the largest of which scales the steps."""
+        """Return the task's Lipschitz constant. The largest constant of all ranks scales the steps."""
         return cast(Smooth, task).smoothness
 
     def _prepare_state(self, state: State, task: Task) -> State:
-        """Return the state before round 0."""
+        """Return the state before round 0, which subclasses may extend."""
         return state
 
     def _begin_first_sum(self, state: State, task: Task, view: View) -> State:
@@ -174,21 +174,24 @@ class Replicated(Certified[State]):
 
     def _local(self, task: Task, view: View) -> Summed:
         """Return the penalty for this rank's task."""
-        placed = self.penalty.placed(view.rank) if isinstance(self.penalty, Placed) else self.penalty
-        return self._free(placed, task, view.rank)
+        penalty = self.penalty.placed(view.rank) if isinstance(self.penalty, Placed) else self.penalty
+        return self._free(penalty, task, view.rank)
 
     def _free(self, penalty: Penalty, task: Task, rank: int) -> Summed:
-        """Return the penalty of the columns without intercepts, with the shorter of two kinds of messages."""
+        """Return the penalty that leaves intercepts free, in the form with the shorter messages: summaries or columns."""
         size = penalty.copies * (task.dim - (0 if penalty.on_intercepts else task.intercepts))
         return cast(Summed, free(gathered(cast(Summed, penalty), size, rank, self.info.ranks), task.intercepts))
 
 
-def make_replicated(name: str, penalty: Penalty | Linked, info: GraphInfo, fast: bool = True) -> Replicated:
-    """Return the replicated method for a penalty; raise ConfigError for method ``name`` if one sum does not suffice."""
-    known = penalty.linked(info) if isinstance(penalty, Linked) else penalty
-    if not isinstance(known, Summed):
+def make_replicated(method_name: str, penalty: Penalty | Linked, info: GraphInfo, fast: bool = True) -> Replicated:
+    """Return the replicated method for a penalty.
+
+    Raise ConfigError for the method ``method_name`` if the proximal map needs more than one sum over the tasks.
+    """
+    graph_penalty = penalty.linked(info) if isinstance(penalty, Linked) else penalty
+    if not isinstance(graph_penalty, Summed):
         raise ConfigError(
-            f"{name!r} cannot use the penalty {type(penalty).__name__}: its proximal map needs more than one sum over "
+            f"{method_name!r} cannot use the penalty {type(penalty).__name__}: its proximal map needs more than one sum over "
             f"the tasks. Use l21, nuclear, mtrl, clustered, mean or robust, or the method 'nids'."
         )
-    return Replicated(known, info, fast)
+    return Replicated(graph_penalty, info, fast)

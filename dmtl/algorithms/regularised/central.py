@@ -21,50 +21,50 @@ __all__ = ["LOW_RANK", "CentralFISTA", "CentralISTA", "CentralSolver", "Problem"
 
 
 LOW_RANK = LowRank()
-"""the default penalty"""
+"""The default penalty."""
 
 
 class Variables(NamedTuple):
     """The variables of all tasks."""
 
     w: Mat
-    """(D, T) the iterate"""
+    """The iterate (D, T)."""
     z: Mat
-    """(D, T) the point of the next gradient"""
+    """The point (D, T) at which the next gradient is taken."""
     t: float
-    """momentum; 1: none"""
+    """The momentum parameter of FISTA. The value 1 means no momentum."""
     overshoot: float
-    """<z - w+, w+ - w> of the last step: above 0 the momentum has gone too far"""
+    """The restart criterion <z - w+, w+ - w> of the last step. It is positive if the momentum has gone too far."""
 
 
 class State(NamedTuple):
     """One task's model, and the variables of all tasks."""
 
     x: Vec
-    """(d,) the task's column"""
+    """The task's model (d,)."""
     whole: Any
-    """the state of the solver, the same on all ranks"""
+    """The state of the central solver, which is the same on all ranks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """min over W of sum_t f_t(w_t) + g(W); where a column has two parts, the model is their sum."""
+    """The problem min over W of sum_t f_t(w_t) + g(W). If a column has two parts, the model is their sum."""
 
     tasks: Sequence[Task] = field(repr=False)
     penalty: Penalty
 
     @property
     def smoothness(self) -> float:
-        """Lipschitz constant of the loss's gradient: the largest of the tasks', twice where a model has two parts."""
+        """The Lipschitz constant of the loss's gradient: the tasks' largest one, doubled if a model has two parts."""
         return self.penalty.copies * max(cast(Smooth, task).smoothness for task in self.tasks)
 
     def loss(self, w: Mat) -> float:
-        """Return sum_t f_t."""
+        """Return the sum of the losses f_t of all tasks."""
         models = columns(w, self.penalty.copies)
         return sum(task.loss(model) for task, model in zip(self.tasks, models.T, strict=True))
 
     def objective(self, w: Mat) -> float:
-        """Return loss and penalty."""
+        """Return the sum of the loss and the penalty."""
         return self.loss(w) + self.penalty.value(w)
 
     def grad(self, w: Mat) -> Mat:
@@ -75,13 +75,13 @@ class Problem:
 
 
 def problem(tasks: Sequence[Task], penalty: Penalty, info: GraphInfo) -> Problem:
-    """Return the problem of these tasks on that graph, their intercepts free."""
-    known = penalty.linked(info) if isinstance(penalty, Linked) else penalty
-    return Problem(tasks, free(known, tasks[0].intercepts))
+    """Return the problem of the tasks on the graph, with a penalty that leaves their intercepts free."""
+    graph_penalty = penalty.linked(info) if isinstance(penalty, Linked) else penalty
+    return Problem(tasks, free(graph_penalty, tasks[0].intercepts))
 
 
 class CentralSolver(CentralMethod):
-    """A central method: pure functions of its state, a NamedTuple whose field ``w`` (D, T) is the iterate."""
+    """A central method, written as pure functions of a NamedTuple state whose field ``w`` (D, T) is the iterate."""
 
     __slots__ = ()
 
@@ -99,15 +99,16 @@ class CentralSolver(CentralMethod):
 
     def with_tasks(self, tasks: Sequence[Task], info: GraphInfo) -> Sequence[Central]:
         """Return the algorithm of each rank."""
-        ours = problem(tasks, self.penalty, info)
-        shared = _Shared()
-        return [Central(ours, rank, self, shared) for rank in range(len(tasks))]
+        joint_problem = problem(tasks, self.penalty, info)
+        step_cache = _Shared()
+        return [Central(joint_problem, rank, self, step_cache) for rank in range(len(tasks))]
 
 
 class _Shared:
     """A cache of one step, so that the ranks of a process compute it once.
 
-    All ranks have the same state. The cache compares states number by number and holds nothing that a rank needs.
+    All ranks have the same state. The cache compares states number by number and only saves time: no rank depends on
+    its content.
     """
 
     __slots__ = ("after", "before")
@@ -118,8 +119,8 @@ class _Shared:
 
     def step(self, method: CentralSolver, problem: Problem, state: Any) -> Any:
         """Return the state one step after ``state``."""
-        known = self.before
-        if known is None or not (known is state or all(map(np.array_equal, known, state))):
+        cached_state = self.before
+        if cached_state is None or not (cached_state is state or all(map(np.array_equal, cached_state, state))):
             self.before = state
             self.after = method.move(problem, state)
         return self.after
@@ -137,11 +138,11 @@ class Central(Algorithm[State]):
     needs: ClassVar[Needs] = CentralSolver.needs
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """(0, 0): no messages."""
+        """Return (0, 0), since the method sends no messages."""
         return 0, 0
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start all tasks at ``x0``, the lower of two parts at 0."""
+        """Start all tasks at ``x0``. If a model has two parts, the second one starts at 0."""
         w = np.zeros((self.problem.penalty.copies * len(x0), len(self.problem.tasks)), x0.dtype)
         w[: len(x0)] = x0[:, None]
         return State(x0, self.method.begin(self.problem, w))
@@ -152,8 +153,8 @@ class Central(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take one step of all tasks; the model of this rank is its column."""
-        after = self.shared.step(self.method, self.problem, state.whole)
-        return State(columns(after.w, self.problem.penalty.copies)[:, self.rank].copy(), after)
+        solver_state = self.shared.step(self.method, self.problem, state.whole)
+        return State(columns(solver_state.w, self.problem.penalty.copies)[:, self.rank].copy(), solver_state)
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,32 +17,32 @@ from dmtl.core.types import Block, Mat, Vec
 __all__ = ["CentralPNOPT", "Variables", "bfgs"]
 
 _INNER = 1000
-"""most FISTA steps for one Newton step"""
+"""The maximum number of FISTA steps in one Newton step."""
 _FORCING = 0.1
-"""largest residual of the inner problem, as a share of the outer one"""
+"""The largest residual of the inner problem, as a fraction of the outer residual."""
 _ARMIJO = 1e-4
 _HALVINGS = 40
 _ROUNDING = 16
-"""a residual of this many roundings of its terms cannot become smaller"""
+"""A residual of this many rounding errors of its terms cannot be reduced further."""
 _BENT = 1e-10
-"""cosine of a step and its change of the gradient below which the pair is ignored"""
+"""BFGS ignores a step if its cosine with the change of the gradient is below this value."""
 
 
 class Variables(NamedTuple):
     """The variables of all tasks."""
 
     w: Mat
-    """(D, T) the iterate"""
+    """The iterate (D, T)."""
     grad: Mat
-    """(D, T) the gradient there; empty before the first step"""
+    """The gradient (D, T) at the iterate. It is empty before the first step."""
     steps: Block
-    """(m, d, T) the last steps of the models"""
+    """The last steps (m, d, T) of the models."""
     changes: Block
-    """(m, d, T) the changes of the gradients in these steps"""
+    """The changes (m, d, T) of the gradients in the last steps."""
     residual: float
-    """length of the last proximal gradient step times the Lipschitz constant; 0 before the first step"""
+    """The length of the last proximal gradient step times the Lipschitz constant, or 0 before the first step."""
     predicted: float
-    """the residual that the last quadratic model left at its solution"""
+    """The residual of the last quadratic model at its solution."""
 
 
 class Quadratic(Protocol):
@@ -50,17 +50,17 @@ class Quadratic(Protocol):
 
     @property
     def smoothness(self) -> float:
-        """Largest eigenvalue of its Hessian, or a bound on it."""
+        """The largest eigenvalue of the Hessian, or an upper bound on it."""
 
     def product(self, p: Mat) -> Mat:
         """Return the Hessian times the steps ``p`` (d, T) of the models, column by column."""
 
 
 class Exact(NamedTuple):
-    """The tasks' own Hessians."""
+    """The quadratic model with the exact Hessians of the tasks."""
 
     hessians: Block
-    """(T, d, d)"""
+    """The Hessian of each task (T, d, d)."""
     smoothness: float
 
     def product(self, p: Mat) -> Mat:
@@ -81,7 +81,7 @@ class BFGS(NamedTuple):
 
     @property
     def smoothness(self) -> float:
-        """Largest eigenvalue over the tasks."""
+        """The largest eigenvalue of the matrices of all tasks."""
         return max(float(theta) + _top(self.b[..., t], self.a[..., t]) for t, theta in enumerate(self.theta))
 
     def product(self, p: Mat) -> Mat:
@@ -120,54 +120,55 @@ class CentralPNOPT(CentralSolver):
 
     def begin(self, problem: Problem, w: Mat) -> Variables:
         """Start at ``w``."""
-        none = np.zeros((0, len(w) // problem.penalty.copies, w.shape[1]), w.dtype)
-        return Variables(w, w[:, :0], none, none, 0.0, 0.0)
+        empty_history = np.zeros((0, len(w) // problem.penalty.copies, w.shape[1]), w.dtype)
+        return Variables(w, w[:, :0], empty_history, empty_history, 0.0, 0.0)
 
     def move(self, problem: Problem, state: Variables) -> Variables:
         """Take one Newton step."""
         grad = state.grad if state.grad.size else problem.grad(state.w)
         smoothness = problem.smoothness
         residual = smoothness * _norm(state.w - problem.penalty.prox(state.w - grad / smoothness, 1 / smoothness))
-        share = abs(residual - state.predicted) / state.residual if state.residual else _FORCING
+        forcing_term = abs(residual - state.predicted) / state.residual if state.residual else _FORCING
         model = self._model(problem, state)
-        v, predicted = _minimise_model(problem, state.w, grad, model, min(_FORCING, share) * residual)
+        v, model_residual = _minimise_model(problem, state.w, grad, model, min(_FORCING, forcing_term) * residual)
         w = _line_search(problem, state.w, grad, v - state.w)
-        after = problem.grad(w)
+        new_grad = problem.grad(w)
         d = state.steps.shape[1]
         s = columns(w - state.w, problem.penalty.copies)
         steps = np.concatenate((state.steps, s[None]))[-self.memory :]
-        changes = np.concatenate((state.changes, (after - grad)[None, :d]))[-self.memory :]
-        return Variables(w, after, steps, changes, residual, predicted)
+        changes = np.concatenate((state.changes, (new_grad - grad)[None, :d]))[-self.memory :]
+        return Variables(w, new_grad, steps, changes, residual, model_residual)
 
     def _model(self, problem: Problem, state: Variables) -> Quadratic:
+        """Return the exact Hessians if they are requested and all tasks have one, or else the BFGS matrices."""
         if self.exact and all(isinstance(task, Curved) for task in problem.tasks):
             models = columns(state.w, problem.penalty.copies)
             pairs = zip(problem.tasks, models.T, strict=True)
             hessians = [cast(Curved, task).curvature(w).astype(w.dtype, copy=False) for task, w in pairs]
             return Exact(np.stack(hessians), problem.smoothness / problem.penalty.copies)
-        start = np.array([cast(Smooth, task).smoothness for task in problem.tasks], state.w.dtype)
-        return bfgs(state.steps, state.changes, start)
+        initial_scales = np.array([cast(Smooth, task).smoothness for task in problem.tasks], state.w.dtype)
+        return bfgs(state.steps, state.changes, initial_scales)
 
 
 def bfgs(steps: Block, changes: Block, start: Vec) -> BFGS:
     """Return the BFGS matrices after ``steps`` (m, d, T) with these ``changes`` of the gradients.
 
-    They begin with ``start`` (T,) times the identity. A pair of almost orthogonal vectors is ignored.
+    The matrices begin as ``start`` (T,) times the identity. A pair of almost orthogonal vectors is ignored.
     """
     theta = start
     b = np.zeros_like(steps)
     a = np.zeros_like(steps)
-    inner = np.sum(steps * changes, axis=1)
-    length = np.sum(steps**2, axis=1)
-    known = inner > _BENT * np.sqrt(length * np.sum(changes**2, axis=1))
-    for fits, change, product in zip(known, changes, inner, strict=True):
-        theta = np.where(fits, np.sum(change**2, axis=0) / np.where(fits, product, 1), theta)
-    for i, fits in enumerate(known):
+    inner_products = np.sum(steps * changes, axis=1)
+    squared_lengths = np.sum(steps**2, axis=1)
+    usable_masks = inner_products > _BENT * np.sqrt(squared_lengths * np.sum(changes**2, axis=1))
+    for is_usable, change, product in zip(usable_masks, changes, inner_products, strict=True):
+        theta = np.where(is_usable, np.sum(change**2, axis=0) / np.where(is_usable, product, 1), theta)
+    for i, is_usable in enumerate(usable_masks):
         image = theta * steps[i] + _outer(b[:i], steps[i]) - _outer(a[:i], steps[i])
-        along = np.sum(steps[i] * image, axis=0)
-        sound = fits & (along > 0)
-        b[i] = np.where(sound, changes[i] / np.sqrt(np.where(sound, inner[i], 1)), 0)
-        a[i] = np.where(sound, image / np.sqrt(np.where(sound, along, 1)), 0)
+        curvature = np.sum(steps[i] * image, axis=0)
+        is_valid = is_usable & (curvature > 0)
+        b[i] = np.where(is_valid, changes[i] / np.sqrt(np.where(is_valid, inner_products[i], 1)), 0)
+        a[i] = np.where(is_valid, image / np.sqrt(np.where(is_valid, curvature, 1)), 0)
     return BFGS(theta, b, a)
 
 
@@ -178,45 +179,53 @@ def _outer(a: Block, p: Mat) -> Mat:
 
 
 def _top(b: Mat, a: Mat) -> float:
-    """Return the largest eigenvalue of b' b - a' a, b and a (m, d), or 0; by a matrix of 2 m rows, not d."""
+    """Return the largest eigenvalue of b' b - a' a, but at least 0, for b and a of shape (m, d).
+
+    It is computed from a matrix with 2 m rows instead of d.
+    """
     r = np.linalg.qr(np.concatenate((b, a)).T)[1]
-    up = r[:, : len(b)]
-    down = r[:, len(b) :]
-    return float(np.linalg.eigvalsh(up @ up.T - down @ down.T).max(initial=0.0))
+    b_factor = r[:, : len(b)]
+    a_factor = r[:, len(b) :]
+    return float(np.linalg.eigvalsh(b_factor @ b_factor.T - a_factor @ a_factor.T).max(initial=0.0))
 
 
-def _minimise_model(problem: Problem, at: Mat, grad: Mat, model: Quadratic, enough: float) -> tuple[Mat, float]:
-    """Return the minimiser (D, T) of model and penalty by FISTA, and its residual, which is ``enough`` or less."""
+def _minimise_model(problem: Problem, iterate: Mat, grad: Mat, model: Quadratic, tolerance: float) -> tuple[Mat, float]:
+    """Return the minimiser (D, T) of the quadratic model around ``iterate`` plus the penalty, and its residual.
+
+    FISTA stops once the residual is at most ``tolerance`` or as small as rounding allows, or at its step limit.
+    """
     copies = problem.penalty.copies
-    rounding = _ROUNDING * float(np.finfo(at.dtype).eps)
-    enough = max(enough, rounding * (_norm(grad) + copies * model.smoothness * _norm(at)))
+    rounding = _ROUNDING * float(np.finfo(iterate.dtype).eps)
+    tolerance = max(tolerance, rounding * (_norm(grad) + copies * model.smoothness * _norm(iterate)))
     rate = 1 / (copies * model.smoothness)
-    w = z = at
+    w = z = iterate
     t = 1.0
     residual = np.inf
     for _ in range(_INNER):
-        slope = grad + np.concatenate([model.product(columns(z - at, copies))] * copies)
-        before = w
+        slope = grad + np.concatenate([model.product(columns(z - iterate, copies))] * copies)
+        previous_w = w
         w = problem.penalty.prox(z - rate * slope, rate)
         residual = _norm(z - w) / rate
-        if residual <= enough:
+        if residual <= tolerance:
             break
-        extrapolation, t = momentum(t, float(np.sum((z - w) * (w - before))) > 0)
-        z = w + extrapolation * (w - before)
+        extrapolation, t = momentum(t, float(np.sum((z - w) * (w - previous_w))) > 0)
+        z = w + extrapolation * (w - previous_w)
     return w, residual
 
 
-def _line_search(problem: Problem, at: Mat, grad: Mat, p: Mat) -> Mat:
-    """Return W + s P for the first s of 1, 1/2, 1/4 .. with a sufficient decrease; W where there is none."""
-    value = problem.objective(at)
-    slope = float(np.sum(grad * p)) + problem.penalty.value(at + p) - problem.penalty.value(at)
-    rounding = 4 * float(np.finfo(at.dtype).eps) * abs(value)
+def _line_search(problem: Problem, iterate: Mat, grad: Mat, p: Mat) -> Mat:
+    """Return W + s P for the first s of 1, 1/2, 1/4 .. with a sufficient decrease, or the ``iterate`` W if there is
+    none.
+    """
+    value = problem.objective(iterate)
+    slope = float(np.sum(grad * p)) + problem.penalty.value(iterate + p) - problem.penalty.value(iterate)
+    rounding = 4 * float(np.finfo(iterate.dtype).eps) * abs(value)
     for halving in range(_HALVINGS):
         s = 0.5**halving
-        w = at + s * p
+        w = iterate + s * p
         if problem.objective(w) <= value + _ARMIJO * s * slope + rounding:
             return w
-    return at
+    return iterate
 
 
 def _norm(w: Mat) -> float:

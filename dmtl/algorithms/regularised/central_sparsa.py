@@ -15,22 +15,22 @@ from dmtl.core.types import Mat, Vec
 __all__ = ["CentralSpaRSA", "Variables"]
 
 _FLATTEST = 1e-10
-"""smallest alpha, as a share of the Lipschitz constant"""
+"""The smallest inverse step size alpha, as a fraction of the Lipschitz constant."""
 
 
 class Variables(NamedTuple):
     """The variables of all tasks."""
 
     w: Mat
-    """(D, T) the iterate"""
+    """The iterate (D, T)."""
     grad: Mat
-    """(D, T) the gradient there; empty before the first step"""
+    """The gradient (D, T) at the iterate. It is empty before the first step."""
     alpha: float
-    """first alpha of the next step; 0: the Lipschitz constant"""
+    """The inverse step size that the next step tries first. The value 0 stands for the Lipschitz constant."""
     used: float
-    """alpha of the last step; 0 before it"""
+    """The inverse step size of the last step, or 0 before the first step."""
     recent: Vec
-    """(memory + 1,) or fewer: the objective at the last iterates"""
+    """The objective values at the last iterates, of which there are at most memory + 1."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class CentralSpaRSA(CentralSolver):
     Problem: min over W = [w_1 .. w_T] of P(W) = sum_t f_t(w_t) + g(W), g the penalty.
     Update: W+ = prox_{g / alpha}(W - [grad f_t(w_t)]_t / alpha), alpha = <s, y> / <s, s> by the last step s and the
     change y of the gradient; alpha is doubled until P(W+) <= max of the last memory + 1 of P - (decrease / 2) alpha
-    |W+ - W|^2. The objective may rise for a few steps and never exceeds the largest of those. A step needs one
+    |W+ - W|^2. The objective may rise for a few steps and never exceeds the largest of those last values. A step needs one
     gradient, and far fewer steps are needed than by ISTA in most cases. It needs the data of all ranks in one place, so
     it runs in the simulator only.
     Differences from the paper: it starts from alpha = L, the Lipschitz constant of the gradient, and accepts every
@@ -69,25 +69,25 @@ class CentralSpaRSA(CentralSolver):
         return Variables(w, w[:, :0], 0.0, 0.0, np.zeros(0, w.dtype))
 
     def move(self, problem: Problem, state: Variables) -> Variables:
-        """Take one step, shortened until the rule holds."""
+        """Take one step, shortened until it meets the non-monotone acceptance rule."""
         smoothness = problem.smoothness
         grad = state.grad if state.grad.size else problem.grad(state.w)
-        recent = state.recent if len(state.recent) else np.array([problem.objective(state.w)], state.w.dtype)
+        recent_values = state.recent if len(state.recent) else np.array([problem.objective(state.w)], state.w.dtype)
         alpha = state.alpha or smoothness
         while True:
             w = problem.penalty.prox(state.w - grad / alpha, 1 / alpha)
             value = problem.objective(w)
             s = w - state.w
-            square = float(np.sum(s * s))
-            if value <= recent.max() - self.decrease / 2 * alpha * square or alpha >= smoothness:
+            squared_length = float(np.sum(s * s))
+            if value <= recent_values.max() - self.decrease / 2 * alpha * squared_length or alpha >= smoothness:
                 break
             alpha = min(2 * alpha, smoothness)
-        after = problem.grad(w)
-        curvature = float(np.sum(s * (after - grad))) / square if square > 0 else smoothness
+        new_grad = problem.grad(w)
+        curvature = float(np.sum(s * (new_grad - grad))) / squared_length if squared_length > 0 else smoothness
         return Variables(
             w,
-            after,
+            new_grad,
             min(max(curvature, _FLATTEST * smoothness), smoothness),
             alpha,
-            np.append(recent, w.dtype.type(value))[-self.memory - 1 :],
+            np.append(recent_values, w.dtype.type(value))[-self.memory - 1 :],
         )

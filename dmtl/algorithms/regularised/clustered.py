@@ -45,7 +45,7 @@ class ClusteredMTL(Screenable, Formed):
     k: int = 2
     """number of clusters, at least 1"""
     strength: float = 0.1
-    """weight of the penalty, a number of at least 0: none makes W 0"""
+    """weight of the penalty, a number of at least 0: no value makes W 0"""
     eta: float = 0.1
     """ratio of the costs of a difference between and within clusters, above 0"""
     form: Form = "replicated"
@@ -55,7 +55,7 @@ class ClusteredMTL(Screenable, Formed):
     solver: Solver = "auto"
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
     screened: bool = False
-    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
+    """relay signed models, clip them and weigh them by the local data, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = NEEDS
 
@@ -79,9 +79,10 @@ class Hierarchical(Screenable):
     Update: every rank takes the steps of 'central-fista', to rounding, on every graph. The members of a group need not
     be neighbours.
     Differences from the paper: there is no master, and the derivation is ours, since no parallel form was published.
-    For given models the best parts leave 1/2 tr(W K^-1 W'), K = I / own + sum_g 1_g 1_g' / group + 1 1' / common, with
-    the proximal map V K (K + step I)^-1. All ranks know the taxonomy and so this T x T matrix. Its entries are the same
-    for all tasks of a finest group, except on the diagonal, so a column needs only the sum of the v_t of each such
+    For given models, the penalty at the best parts is 1/2 tr(W K^-1 W'), K = I / own + sum_g 1_g 1_g' / group + 1 1' /
+    common, with the proximal map V K (K + step I)^-1. All ranks know the taxonomy and so this T x T matrix. Its entries
+    are the same for all tasks of a finest group, except on the diagonal, so a column needs only the sum of the v_t of
+    each such
     group: one average of d numbers per finest group, in which a rank contributes to its own group.
 
     Message: the sums of all finest groups in an exact average and one number for the restart, f = 1.
@@ -98,7 +99,7 @@ class Hierarchical(Screenable):
     common: float = 0.01
     """ridge on the common part of all tasks, above 0"""
     screened: bool = False
-    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
+    """relay signed models, clip them and weigh them by the local data, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = REPLICATED
     strengths: ClassVar[tuple[str, ...]] = ("own", "group", "common")

@@ -25,17 +25,17 @@ class State(NamedTuple):
     """A task's model, the common part of all models, and the average in progress."""
 
     x: Vec
-    """(d,) the model w_t = w + v_t"""
+    """The model w_t = w + v_t (d,)."""
     common: Vec
-    """(d,) w"""
+    """The common part w (d,)."""
     s: Mat
-    """(d, d) S_t at the model"""
+    """The matrix S_t (d, d) at the model."""
     h: Vec
-    """(d,) h_t there"""
+    """The vector h_t (d,) at the model."""
     left: int
-    """number of averages still to be computed"""
+    """The number of averages that are still to be computed."""
     mean: Averaging
-    """(d (d + 1) / 2 + d,) the average of S_t, its upper triangle row by row, and of h_t"""
+    """The average in progress (d (d + 1) / 2 + d,) of the upper triangle of S_t, row by row, and of h_t."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,8 +56,8 @@ class Dinuzzo(GraphMethod):
     Differences from the paper: its server solves in the coordinates of all inputs; here the solution is in those of the
     d features, which is the same for the linear kernel and needs no inputs of other ranks. For other losses each of the
     ``steps`` is a Newton step for the whole problem, without a line search. Other kernels are linear ones on features
-    that all ranks compute alike beforehand: --features polynomial is exact, --features rbf approximates the Gaussian
-    kernel, the better the larger its count.
+    that all ranks compute in the same way beforehand: --features polynomial is exact, --features rbf approximates the
+    Gaussian kernel, the better the larger its count.
 
     Message: the sum in the exact average, d (d + 1) / 2 + d numbers, f = 1.
     Dinuzzo, Pillonetto and De Nicolao, "Client-server multitask learning from distributed datasets", IEEE Trans.
@@ -89,7 +89,7 @@ class Dinuzzo(GraphMethod):
 
 @dataclass(frozen=True, slots=True)
 class MixedEffect(Algorithm[State]):
-    """``Dinuzzo`` on a graph."""
+    """The algorithm of the method ``Dinuzzo`` on a given graph."""
 
     settings: Dinuzzo
     info: GraphInfo = field(repr=False)
@@ -97,7 +97,7 @@ class MixedEffect(Algorithm[State]):
     needs: ClassVar[Needs] = _NEEDS
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """(1, d (d + 1) / 2 + d)."""
+        """Return (1, d (d + 1) / 2 + d), for the upper triangle of S_t and for h_t."""
         return 1, task.dim * (task.dim + 3) // 2
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -117,35 +117,36 @@ class MixedEffect(Algorithm[State]):
             state = state._replace(mean=mean)
         return self._solve_parts(state, task)
 
-    def _begin_average(self, x: Vec, common: Vec, left: int, task: Task) -> State:
+    def _begin_average(self, x: Vec, common_part: Vec, remaining_averages: int, task: Task) -> State:
         """Return the state with a new average, of S_t and h_t at the model ``x``."""
         s, h = self._compute_terms(x, task)
         terms = np.concatenate([triangle(s), h])
-        return State(x, common, s, h, left, Averaging(terms.astype(x.dtype)))
+        return State(x, common_part, s, h, remaining_averages, Averaging(terms.astype(x.dtype)))
 
     def _compute_terms(self, x: Vec, task: Task) -> tuple[Mat, Vec]:
         """Return S_t and h_t at the model ``x``."""
         hessian = cast(Curved, task).curvature(x)
         pull = hessian @ x - task.grad(x)
-        damped = np.eye(task.dim) + self._scale * hessian
-        both: Mat = np.linalg.solve(damped, np.column_stack([hessian, pull]))
-        return (both[:, :-1] + both[:, :-1].T) / 2, both[:, -1]
+        system_matrix = np.eye(task.dim) + self._scale * hessian
+        solution: Mat = np.linalg.solve(system_matrix, np.column_stack([hessian, pull]))
+        return (solution[:, :-1] + solution[:, :-1].T) / 2, solution[:, -1]
 
     def _solve_parts(self, state: State, task: Task) -> State:
-        """Solve for the common part and for that of the task, if the average is complete."""
+        """Solve for the common part and for the task's own part, if the average is complete."""
         if not state.mean.complete(self.info.roots):
             return state
         d = task.dim
         a = self.settings.share
         total = state.mean.x.astype(np.float64) * self.info.ranks
-        sums = square(total[:-d])
-        common = a * np.linalg.solve(self.settings.strength * np.eye(d) + a * sums, total[-d:])
-        both = (common + self._scale * (state.h - state.s @ common), common)
-        x, common = (part.astype(state.x.dtype) for part in both)
+        summed_matrix = square(total[:-d])
+        common_part = a * np.linalg.solve(self.settings.strength * np.eye(d) + a * summed_matrix, total[-d:])
+        solutions = (common_part + self._scale * (state.h - state.s @ common_part), common_part)
+        x, common_part = (part.astype(state.x.dtype) for part in solutions)
         if state.left == 1:
-            return state._replace(x=x, common=common, left=0)
-        return self._begin_average(x, common, state.left - 1, task)
+            return state._replace(x=x, common=common_part, left=0)
+        return self._begin_average(x, common_part, state.left - 1, task)
 
     @property
     def _scale(self) -> float:
+        """The prior variance (1 - share) / strength of the task's own part."""
         return (1 - self.settings.share) / self.settings.strength

@@ -29,32 +29,33 @@ from dmtl.network.spectrum import Laplacian
 __all__ = ["DMTRL", "State"]
 
 _SHARE = 0.6
-"""share of the coupling's Lipschitz constant in 1 / tau: convergence needs more than 1/2"""
+"""The factor of the coupling's Lipschitz constant in 1 / tau. Convergence needs more than 1/2."""
 _MORE = 1.01
-"""share of the rows' curvature in 1 / tau: convergence needs more than 1 for intercepts, which nothing else holds"""
+"""The factor of the rows' curvature in 1 / tau. Intercepts have no coupling term, so convergence needs more than 1."""
 _INVERTIBLE = 1e-8
-"""a negligible ridge, with which the precision has an inverse"""
+"""A negligible ridge that makes the precision matrix invertible."""
 _TINY = 1e-300
-"""in place of 0, for features that are all 0"""
+"""The curvature that replaces 0 if all features are 0."""
 
 
 class State(NamedTuple):
-    """The model, its duals, and the exchange that they come from."""
+    """The model, its duals, and the messages of the last exchange."""
 
     x: Vec
-    """(d,) the model"""
+    """The model (d,)."""
     alpha: Vec
-    """(m,) a dual per row"""
+    """The dual variable of each row (m,)."""
     sent: Vec
-    """(d,) the model in the last message"""
+    """The model (d,) in the last message that this rank sent."""
     received: Mat
-    """(k, d) the last model of each neighbour; the local one for an absent neighbour"""
+    """The last model of each neighbour (k, d). The local model stands in for an absent neighbour."""
     curvature: Vec
-    """(d,) a: X'X/m is at most diag(a)"""
+    """A vector a (d,) such that X'X/m is at most diag(a)."""
     silence: Counts
-    """(k,) the rounds since each neighbour's last message"""
+    """The number of rounds since each neighbour's last message (k,)."""
     extrapolated: Vec | None = None
-    """(d,) the model moved on by the momentum of the fast solver, which keeps no duals; None for primal-dual steps"""
+    """The model (d,) extrapolated by the momentum of the fast solver, which keeps no duals; None for primal-dual steps.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +100,7 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
     relations: Literal["graph", "learned"] = "graph"
     """precision of the tasks: that of the graph, or learned with the models"""
     screened: bool = False
-    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
+    """relay signed models, clip them and weigh them by the local data, as --screen auto does; see 'trace-norm'"""
     solver: Solver = "auto"
     """fast: exact local solves, where tasks and run allow them; gradient: primal-dual steps; auto: fast"""
 
@@ -146,35 +147,36 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
         (x,) = self.send(state, view)
         dual = cast(Dual, task)
         silence = count_silence(state.silence, inbox.valid)
-        received = np.where(find_absent(silence, view)[:, None], x, last_received(state.received, inbox))
+        neighbour_models = np.where(find_absent(silence, view)[:, None], x, last_received(state.received, inbox))
         if state.extrapolated is not None:
-            return self._solve_locally(state._replace(sent=x, received=received, silence=silence), task, view)
-        pull = state.alpha @ dual.rows / len(dual.rows) - self.precision.force(task, x, received, view)
-        width = np.full_like(x, _SHARE * self.precision.width(view))
-        width[task.dim - task.intercepts :] = 0
-        rate = width + self.sigma * state.curvature
-        new = x + (pull - dual.ridge * x) / (rate + dual.ridge)
-        alpha = dual.dual_steps(state.alpha, dual.rows @ (2 * new - x), 1 / self.sigma)
-        return State(new, alpha, x, received, state.curvature, silence)
+            return self._solve_locally(state._replace(sent=x, received=neighbour_models, silence=silence), task, view)
+        pull = state.alpha @ dual.rows / len(dual.rows) - self.precision.force(task, x, neighbour_models, view)
+        coupling_curvature = np.full_like(x, _SHARE * self.precision.width(view))
+        coupling_curvature[task.dim - task.intercepts :] = 0
+        inverse_step = coupling_curvature + self.sigma * state.curvature
+        new_x = x + (pull - dual.ridge * x) / (inverse_step + dual.ridge)
+        alpha = dual.dual_steps(state.alpha, dual.rows @ (2 * new_x - x), 1 / self.sigma)
+        return State(new_x, alpha, x, neighbour_models, state.curvature, silence)
 
     def _solve_locally(self, state: State, task: Task, view: View) -> State:
         """Take a step of the fast solver from the points that were exchanged."""
         pull = np.full_like(state.x, self.precision.width(view))
         pull[task.dim - task.intercepts :] = 0
-        force = self.precision.force(task, state.sent, state.received, view)
-        model = minimise_pulled_loss(task, state.x, state.sent - force / np.where(pull > 0, pull, 1), pull)
-        extrapolated = extrapolate(state.x, model, self._estimate_rate(task, view), view.round)
-        return state._replace(x=model, extrapolated=extrapolated)
+        coupling_gradient = self.precision.force(task, state.sent, state.received, view)
+        model = minimise_pulled_loss(task, state.x, state.sent - coupling_gradient / np.where(pull > 0, pull, 1), pull)
+        next_point = extrapolate(state.x, model, self._estimate_rate(task, view), view.round)
+        return state._replace(x=model, extrapolated=next_point)
 
     def _estimate_rate(self, task: Task, view: View) -> float:
+        """Return the estimated convergence rate of the fast solver, which sets its momentum."""
         return estimate_rate(task, self.precision.width(view), self.strength * self.delta)
 
     def doubt(self, state: State, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
-        """Return 1 until the slowest direction has had time to move: under a strong coupling all start slowly."""
+        """Return 1 until the slowest direction has had time to move, then 0. A strong coupling makes the start slow."""
         return 0.0 if state.extrapolated is None else float(view.round * self._estimate_rate(task, view) < 1)
 
     def certificate(self, state: State, task: Task, view: View) -> float:
-        """Return this rank's term of the bound. The duals of the fast solver are the negative slopes of the rows."""
+        """Return this rank's term of the gap bound. The fast solver's duals are the rows' negative loss derivatives."""
         if state.extrapolated is not None:
             dual = cast(Dual, task)
             state = state._replace(alpha=dual.dual_steps(state.alpha, dual.rows @ state.sent, 0.0))
@@ -182,15 +184,15 @@ class DMTRL(Coupled[State], Accelerated[State], Screenable, Accelerable):
 
 
 def _curvature(task: Dual) -> Vec:
-    """Return a (d,), a multiple of |X|^2 / m for features and of the squared constants for intercepts."""
+    """Return a vector a (d,) such that X'X/m is at most diag(a), with one value for features and one for intercepts."""
     x = np.asarray(task.rows, np.float64)
     features, constants = np.split(x, [task.dim - task.intercepts], axis=1)
-    units = [np.full(part.shape[1], max(_top(part), _TINY)) for part in (features, constants)]
-    a = np.concatenate(units)
+    block_scales = [np.full(part.shape[1], max(_top(part), _TINY)) for part in (features, constants)]
+    a = np.concatenate(block_scales)
     curvature: Vec = _MORE * _top(x / np.sqrt(a)) * a
     return curvature
 
 
 def _top(x: Mat) -> float:
-    """Return the largest eigenvalue of X'X/m; 0 without columns."""
+    """Return the largest eigenvalue of X'X/m, or 0 if X has no columns."""
     return float(np.linalg.norm(x, 2)) ** 2 / len(x) if x.size else 0.0

@@ -1,1 +1,1 @@
-"""The screened form of the penalties: ranks relay signed models in place of exact sums, which no screen can judge."""
+"""The screened form of the penalty methods. Ranks relay signed models, because no screen can check an exact sum."""

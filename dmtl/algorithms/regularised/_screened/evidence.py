@@ -1,8 +1,8 @@
-"""A rank's own rows weigh the priors that other tasks propose against learning alone.
+"""The marginal likelihood of a rank's training rows, which weighs priors from other tasks against learning alone.
 
 The rows enter by the quadratic expansion of their likelihood, with the intercepts eliminated. That is exact for
-numbers, whose noise is integrated out, and Laplace's approximation for classes and counts. Each prior is tried at many
-scales, and with several shares of a ridge for what the task has in common with no other.
+regression, whose noise is integrated out, and Laplace's approximation for classes and counts. Each prior is tried at
+many scales, and with several shares of a ridge for the part of the model that no other task shares.
 """
 
 from __future__ import annotations
@@ -20,29 +20,34 @@ __all__ = ["DECISIVE", "OwnRows", "estimate_prior_odds"]
 
 _RIDGE_SHARES = (0.003, 0.05, 0.3)
 _RATIOS = np.geomspace(1e-3, 1e7, 31)
-"""Ratios of signal to noise."""
+"""The signal-to-noise ratios at which each prior is tried."""
 _LOG_PRIOR = compute_log_prior(_RATIOS)
 DECISIVE = 30.0
-"""A log Bayes factor that leaves no doubt."""
+"""A log Bayes factor of this size counts as conclusive."""
 _SHARES = np.linspace(0.025, 0.975, 20)
 _FLAT = 1e-12
 
 
 class OwnRows:
-    """The likelihood near a model, as orthogonal rows x (m, p) with targets y (m,) and equal noise."""
+    """The local likelihood near a model, expressed as orthogonal rows x (m, p) with targets y (m,) and equal noise."""
 
     def __init__(self, task: Likelihood, model: Vec) -> None:
         gradient = np.asarray(task.expansion(model).slope, np.float64)
         hessian = np.asarray(task._compute_hessian(model), np.float64)
-        count = task.dim - task.intercepts
+        feature_count = task.dim - task.intercepts
         self._model = model
-        self._slopes = model[:count]
+        self._slopes = model[:feature_count]
         self._dof = task.training_rows - bool(task.intercepts)
         self._task = task
-        self._means = np.linalg.pinv(hessian[count:, count:], np.sqrt(_FLAT)) @ hessian[count:, :count]
-        gradient = gradient[:count] - gradient[count:] @ self._means
-        centred = hessian[:count, :count] - hessian[:count, count:] @ self._means
-        self._x = _compute_root(centred, _FLAT * hessian.trace())
+        self._means = (
+            np.linalg.pinv(hessian[feature_count:, feature_count:], np.sqrt(_FLAT))
+            @ hessian[feature_count:, :feature_count]
+        )
+        gradient = gradient[:feature_count] - gradient[feature_count:] @ self._means
+        centred_hessian = (
+            hessian[:feature_count, :feature_count] - hessian[:feature_count, feature_count:] @ self._means
+        )
+        self._x = _compute_root(centred_hessian, _FLAT * hessian.trace())
         self._squares = np.vecdot(self._x, self._x)
         residuals = self._x @ gradient / self._squares
         self._y = self._x @ self._slopes - residuals
@@ -55,25 +60,27 @@ class OwnRows:
         """
         if not (priors and self._y.any()):
             return fallback, 0.0
-        logs = []
+        log_evidences = []
         slopes = []
         for prior in priors:
             fits = list(self._fit(prior))
-            logs += [log - np.log(len(priors) * len(fits)) for log, _ in fits]
+            log_evidences += [log_evidence - np.log(len(priors) * len(fits)) for log_evidence, _ in fits]
             slopes += [mean for _, mean in fits]
-        evidence = np.logaddexp.reduce(logs)
-        model = self._add_intercepts(np.exp(logs - evidence) @ np.array(slopes))
-        return model, float(evidence - next(self._fit(Prior()))[0])
+        total_log_evidence = np.logaddexp.reduce(log_evidences)
+        model = self._add_intercepts(np.exp(log_evidences - total_log_evidence) @ np.array(slopes))
+        return model, float(total_log_evidence - next(self._fit(Prior()))[0])
 
     def measure(self, move: Vec) -> float:
-        """Return the squared change of new rows' scores by a ``move`` (d,), up to a factor.
+        """Return the squared change of the predictions for new rows when the model changes by ``move`` (d,).
 
-        Few rows do not span the features, so these are taken to be independent, and to vary a little at least.
+        The result holds up to a constant factor. Few rows do not span the feature space, so the features are assumed to
+        be independent and to have a small variance at least.
         """
         variances = np.square(self._x).sum(axis=0)
         return float((variances + variances.mean() / max(self._dof, 1)) @ np.square(move[: len(variances)]))
 
     def _add_intercepts(self, slopes: Vec) -> Vec:
+        """Return the model (d,) with the coefficients ``slopes`` (p,), and with intercepts adjusted to them."""
         move = slopes - self._slopes
         return self._model + np.append(move, -self._means @ move)
 
@@ -84,45 +91,47 @@ class OwnRows:
         ridge = x * self._dof / self._squares.sum()
         spreads = [ridge]
         if (root := prior.root) is not None:
-            # Its scale is not set by these rows alone, or it would be huge where they hardly vary.
+            # If only the local rows set the prior's scale, it would be huge in directions where they hardly vary.
             variances = root**2 if root.ndim == 1 else np.vecdot(root, root)
             if size := self.measure(np.sqrt(variances)):
-                shared = (x * variances if root.ndim == 1 else x @ root @ root.T) * self._dof / size
+                shared_spread = (x * variances if root.ndim == 1 else x @ root @ root.T) * self._dof / size
                 shares = (0.0,) if prior.is_strict else _RIDGE_SHARES
-                spreads = [share * ridge + (1 - share) * shared for share in shares]
-        for spread in spreads:  # x times the covariance
-            values, vectors = np.linalg.eigh(spread @ x.T)
-            residuals = (self._y - x @ mean) @ vectors
-            stretches = 1 + np.outer(_RATIOS, np.maximum(values, 0))
+                spreads = [share * ridge + (1 - share) * shared_spread for share in shares]
+        for spread in spreads:  # Each one is x times a covariance.
+            eigenvalues, eigenvectors = np.linalg.eigh(spread @ x.T)
+            residuals = (self._y - x @ mean) @ eigenvectors
+            stretches = 1 + np.outer(_RATIOS, np.maximum(eigenvalues, 0))
             misfits = (residuals**2 / stretches).sum(axis=1)
-            means = mean + (_RATIOS[:, None] * residuals / stretches) @ vectors.T @ spread
+            means = mean + (_RATIOS[:, None] * residuals / stretches) @ eigenvectors.T @ spread
             if self._task.has_noise:
                 misfits = self._dof * np.log(misfits + self._unexplained + _FLAT * (self._y @ self._y))
             else:  # The expansion is poor far from its model, so each posterior mean is charged its true misfit.
                 with np.errstate(over="ignore", invalid="ignore"):
-                    true = np.fmin([2 * self._task.misfit(self._add_intercepts(one)) for one in means], 1 / _FLAT**2)
-                misfits += true - np.square(residuals / stretches).sum(axis=1)
-            logs = _LOG_PRIOR - (np.log(stretches).sum(axis=1) + misfits) / 2
-            evidence = np.logaddexp.reduce(logs)
-            yield evidence, np.exp(logs - evidence) @ means
+                    exact_misfits = np.fmin(
+                        [2 * self._task.misfit(self._add_intercepts(slopes)) for slopes in means], 1 / _FLAT**2
+                    )
+                misfits += exact_misfits - np.square(residuals / stretches).sum(axis=1)
+            log_evidences = _LOG_PRIOR - (np.log(stretches).sum(axis=1) + misfits) / 2
+            total_log_evidence = np.logaddexp.reduce(log_evidences)
+            yield total_log_evidence, np.exp(log_evidences - total_log_evidence) @ means
 
 
-def estimate_prior_odds(votes: Vec, distrusted: int) -> float:
-    """Return the log odds that a task is like the others, from their log Bayes factors.
+def estimate_prior_odds(votes: Vec, trim_count: int) -> float:
+    """Return the prior log odds that a task is related to the others, from their log Bayes factors ``votes``.
 
-    As many as are ``distrusted`` are left out at the top, and raised to the next one at the bottom.
-    The share of such tasks has the prior Beta(1, 3), so a rank that hears few others is cautious.
+    The ``trim_count`` largest votes are dropped, and as many of the smallest are raised to the next larger vote. The
+    fraction of related tasks has the prior Beta(1, 3), so a rank that receives few votes is cautious.
     """
-    votes = np.sort(votes)[::-1][distrusted:].clip(-DECISIVE, DECISIVE)
+    votes = np.sort(votes)[::-1][trim_count:].clip(-DECISIVE, DECISIVE)
     if len(votes):
-        votes = np.maximum(votes, votes[max(len(votes) - 1 - distrusted, 0)])
-    logs = 2 * np.log1p(-_SHARES) + np.log1p(np.outer(_SHARES, np.expm1(votes))).sum(axis=1)
-    weights = np.exp(logs - logs.max())
+        votes = np.maximum(votes, votes[max(len(votes) - 1 - trim_count, 0)])
+    log_posterior = 2 * np.log1p(-_SHARES) + np.log1p(np.outer(_SHARES, np.expm1(votes))).sum(axis=1)
+    weights = np.exp(log_posterior - log_posterior.max())
     return float(np.log(weights @ _SHARES / (weights @ (1 - _SHARES))))
 
 
-def _compute_root(matrix: Mat, flat: float) -> Mat:
-    """Return orthogonal rows R with R'R = ``matrix``, without the eigenvalues up to ``flat``."""
+def _compute_root(matrix: Mat, threshold: float) -> Mat:
+    """Return orthogonal rows R with R'R = ``matrix``, leaving out the eigenvalues up to ``threshold``."""
     values, vectors = np.linalg.eigh(matrix)
-    root: Mat = (vectors[:, values > flat] * np.sqrt(values[values > flat])).T
+    root: Mat = (vectors[:, values > threshold] * np.sqrt(values[values > threshold])).T
     return root

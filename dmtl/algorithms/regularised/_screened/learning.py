@@ -1,4 +1,4 @@
-"""What a rank computes from its table of records: its next record, and its model.
+"""The computation of a rank's next record and of its model from its table of the records of all tasks.
 
 Theory of operation
 -------------------
@@ -6,8 +6,9 @@ A record is a local solution z_t and y_t = -grad f_t(z_t), without intercepts. O
 splitting, as in the asynchronous form, in which the columns of all other tasks are clipped. A first record holds the
 model of learning alone, and in place of y_t the gradient to which relative strengths refer.
 
-First records are sealed, so the priors that they propose cannot echo this rank's rows. Later ones propose better
-priors, but may be an echo. So the model leaves the sealed one only as far as ``limit_move`` allows.
+First records are sealed: a rank commits to its record before it sees any other. So the priors from these records cannot
+be copied from this rank's own data. Later records give better priors, but may be such a copy. So the model departs from
+the one under the sealed priors only as far as ``limit_move`` allows.
 
 A few rows say little about whether tasks are related at all. So later records also carry a vote, the Bayes factor of
 their task for the sealed priors, and these votes set the prior probability of learning alone.
@@ -45,93 +46,120 @@ __all__ = ["Learner", "make_first_record"]
 
 _FIRST_RHO = 0.1
 _RHO_BOUNDS = (1e-6, 10.0)
-"""rho of the first step and its bounds, relative to the rank's own Lipschitz constant."""
+"""The first value of rho and its bounds are relative to the rank's own Lipschitz constant."""
 _BALANCE = 2.0
-"""Later, rho is so many times the median of |y| over that of |z|."""
+"""After the first step, rho is this multiple of the median of |y| over the median of |z|."""
 
 
-def make_first_record(form: Form, task: Task, alone: Vec) -> Mat:
-    """Return the record (copies + 1, p) that a rank seals; ``copies`` counts the parts of a model."""
+def make_first_record(form: Form, task: Task, local_model: Vec) -> Mat:
+    """Return the record (copies + 1, p) that a rank seals, where copies is the number of parts of a model."""
     record = np.zeros((form.copies + 1, task.dim - task.intercepts))
-    record[0] = form.estimate_first(task, alone)[: record.shape[1]]
+    record[0] = form.estimate_first(task, local_model)[: record.shape[1]]
     record[-1] = slope(task)
     return record
 
 
 class Learner:
-    """The computations of the task in row ``own`` of the ``first`` records (k, copies + 1, p) of some ``ranks``."""
+    """The computations of one task in the screened form.
+
+    ``first`` (k, copies + 1, p) holds the sealed records of the ``ranks``, and ``own`` is the task's row in it.
+    """
 
     def __init__(
-        self, form: Form, info: GraphInfo, ranks: NDArray[np.int64], first: Block, own: int, task: Likelihood
+        self,
+        form: Form,
+        info: GraphInfo,
+        ranks: NDArray[np.int64],
+        first_records: Block,
+        local_index: int,
+        task: Likelihood,
     ) -> None:
         self._form = form
-        self._penalty = absolute(form.restrict_penalty(info, ranks), clip_lengths(first[:, -1]).T)
-        self._first = first[:, 0]
-        self._own = own
+        self._penalty = absolute(form.restrict_penalty(info, ranks), clip_lengths(first_records[:, -1]).T)
+        self._first = first_records[:, 0]
+        self._own = local_index
         self._task = task
 
-    def renew_record(self, latest: Block, solution: Vec) -> tuple[Mat, Vec]:
-        """Return the rank's next record and its local solution (d,), from the ``latest`` records and ``solution``."""
-        parts, rho = self._shrink(latest)
+    def renew_record(self, latest_records: Block, solution: Vec) -> tuple[Mat, Vec]:
+        """Return the rank's next record and its local solution (d,), from the ``latest_records`` records and
+        ``solution``.
+        """
+        parts, rho = self._shrink(latest_records)
         copies = self._penalty.copies
-        slopes = latest.shape[2]
-        centres = parts[self._own] - latest[self._own, -1] / rho
-        centre = np.append(centres.sum(axis=0), solution[slopes:])
-        # The loss sees only the sum of the parts, so each takes an equal share of its move.
+        feature_count = latest_records.shape[2]
+        centres = parts[self._own] - latest_records[self._own, -1] / rho
+        centre = np.append(centres.sum(axis=0), solution[feature_count:])
+        # The loss sees only the sum of the parts, so each takes an equal share of the change of the sum.
         solution, dual = solve_locally(self._task, centre, solution, np.zeros_like(centre), rho / copies)
-        return np.vstack((centres + dual[:slopes] / rho, dual[:slopes])), solution
+        return np.vstack((centres + dual[:feature_count] / rho, dual[:feature_count])), solution
 
     def measure_shares(self) -> Vec:
-        """Return the share (k,) of each sealed model that is left after clipping."""
+        """Return the fraction (k,) of each sealed model that is left after clipping."""
         return measure_shares(self._penalty, self._first, self._own)
 
-    def weigh_sealed(self, alone: Vec) -> tuple[Vec, float]:
-        """Return the model (d,) that the sealed records propose, and its log Bayes factor against being ``alone``."""
+    def weigh_sealed(self, local_model: Vec) -> tuple[Vec, float]:
+        """Return the model (d,) under the priors from the sealed records, and its log Bayes factor.
+
+        The factor compares these priors with learning alone, whose result is ``local_model``.
+        """
         priors = propose_priors(self._penalty, self._first, self._own)
         if priors:
-            others = limit_influence(self._penalty, self._first, self._own)
-            priors += map(Prior, self._form.list_supports(others))
-        return self._expand(alone).average(priors, alone)
+            other_models = limit_influence(self._penalty, self._first, self._own)
+            priors += map(Prior, self._form.list_supports(other_models))
+        return self._expand(local_model).average(priors, local_model)
 
-    def conclude(self, latest: Block, alone: Vec, proposal: Vec, vote: float, cooperation: float) -> Vec:
-        """Return the model (d,), from the sealed ``proposal``, its log Bayes factor and its probability."""
-        if self._form.selects and latest[:, -1].any() and (sparse := self._select(latest, alone, vote)) is not None:
-            return sparse
-        if latest[:, -1].any() and self._form.passes > 2:
-            rows = self._expand(alone)
-            priors = propose_priors(self._penalty, self._shrink(latest)[0].sum(axis=1), self._own)
-            refined, log_factor = rows.average(priors, proposal)
-            # A penalty that is too strong has removed what the sealed models still show.
-            refined = proposal + expit(log_factor - vote) * (refined - proposal)
-            proposal = limit_move(proposal, refined, STAKE * rows.measure(proposal - alone), rows.measure)
-        return alone + cooperation * (proposal - alone)
+    def conclude(self, latest_records: Block, local_model: Vec, proposal: Vec, vote: float, cooperation: float) -> Vec:
+        """Return the final model (d,), between the model of learning alone and the refined ``proposal``.
 
-    def _select(self, latest: Block, alone: Vec, vote: float) -> Vec | None:
-        """Return the model (d,) on the features that other tasks select; None without any, or if the rows object.
-
-        Each feature is clipped at its upper quartile, so the echoes of a fifth of the tasks cannot make it stand out.
+        ``proposal`` is the model under the sealed priors, ``vote`` is their log Bayes factor, and ``cooperation`` is
+        their posterior probability. A sparse penalty may give a model on selected features instead.
         """
-        for models in (latest[:, :-1].sum(axis=1), self._first):
+        if (
+            self._form.selects
+            and latest_records[:, -1].any()
+            and (sparse_model := self._select(latest_records, local_model, vote)) is not None
+        ):
+            return sparse_model
+        if latest_records[:, -1].any() and self._form.passes > 2:
+            likelihood = self._expand(local_model)
+            priors = propose_priors(self._penalty, self._shrink(latest_records)[0].sum(axis=1), self._own)
+            refined_model, log_factor = likelihood.average(priors, proposal)
+            # A penalty that is too strong has removed what the sealed models still show.
+            refined_model = proposal + expit(log_factor - vote) * (refined_model - proposal)
+            proposal = limit_move(
+                proposal, refined_model, STAKE * likelihood.measure(proposal - local_model), likelihood.measure
+            )
+        return local_model + cooperation * (proposal - local_model)
+
+    def _select(self, latest_records: Block, local_model: Vec, vote: float) -> Vec | None:
+        """Return the model (d,) on the features that other tasks select, or None if the local rows support no
+        selection.
+
+        Each feature is clipped at its upper quartile, so a fifth of the tasks cannot make it stand out by copying this
+        rank.
+        """
+        for models in (latest_records[:, :-1].sum(axis=1), self._first):
             for support, log_odds in select_features(self._penalty, models, self._own):
                 sizes = support * np.linalg.norm(limit_influence(self._penalty, self._first, self._own), axis=0)
                 priors = [Prior(root, is_strict=True) for root in (support, sizes) if root.any()]
-                model, log_factor = self._expand(alone).average(priors, alone)
+                model, log_factor = self._expand(local_model).average(priors, local_model)
                 if log_factor + log_odds > max(vote, 0.0):
                     return model
         return None
 
-    def _expand(self, alone: Vec) -> OwnRows:
-        # Laplace's approximation needs a mode, which the ridge is and an average of models is not.
-        return OwnRows(self._task, alone if self._task.has_noise else self._task.alone()[0])
+    def _expand(self, local_model: Vec) -> OwnRows:
+        """Return the quadratic expansion of the local likelihood around a model of learning alone."""
+        # Laplace's approximation needs a mode, which the ridge solution is and an average of models is not.
+        return OwnRows(self._task, local_model if self._task.has_noise else self._task.alone()[0])
 
-    def _shrink(self, latest: Block) -> tuple[Block, float]:
-        """Return the proximal map (k, copies, p) of the rank's own column beside the clipped others, and rho."""
-        solutions = latest[:, :-1]
-        duals = latest[:, -1]
+    def _shrink(self, latest_records: Block) -> tuple[Block, float]:
+        """Return the proximal map (k, copies, p) of all columns, with those of the other tasks clipped, and rho."""
+        solutions = latest_records[:, :-1]
+        duals = latest_records[:, -1]
         smoothness = cast(Smooth, self._task).smoothness or 1.0
         rho = _BALANCE * measure_median_length(duals) / (measure_median_length(solutions.sum(axis=1)) or np.inf)
         rho = smoothness * float(np.clip(rho / smoothness or _FIRST_RHO, *_RHO_BOUNDS))
         points = solutions + duals[:, None] / rho
-        limited = np.hstack([limit_influence(self._penalty, part, self._own) for part in points.swapaxes(0, 1)])
-        limited = np.insert(limited, self._own, points[self._own].ravel(), axis=0)
-        return self._penalty.prox(limited.T, 1 / rho).T.reshape(points.shape), rho
+        clipped_points = np.hstack([limit_influence(self._penalty, part, self._own) for part in points.swapaxes(0, 1)])
+        clipped_points = np.insert(clipped_points, self._own, points[self._own].ravel(), axis=0)
+        return self._penalty.prox(clipped_points.T, 1 / rho).T.reshape(points.shape), rho

@@ -23,7 +23,10 @@ __all__ = ["Form", "Screenable", "Unplanned"]
 
 
 class Unplanned(Method):
-    """What the checks of a run see of the screened form. Only the planner can make its algorithm, which needs seals."""
+    """A placeholder for the screened form while a run is checked.
+
+    Only the planner can build the real algorithm, because that needs the seals of the first records.
+    """
 
     needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED
 
@@ -31,7 +34,7 @@ class Unplanned(Method):
         return CHECKED_PRIOR
 
     def exposure(self) -> str:
-        """Return nothing, since the method screens the records itself."""
+        """Return an empty string, since the method screens the records itself."""
         return ""
 
 
@@ -42,7 +45,7 @@ class Screenable(GraphMethod):
 
     screened: bool
     _passes: ClassVar[int] = 4
-    """How many records each rank publishes."""
+    """The number of records that each rank publishes."""
 
     @property
     def _convergence(self) -> Convergence:
@@ -50,8 +53,8 @@ class Screenable(GraphMethod):
 
     def on_graph(self, info: GraphInfo) -> Algorithm[Any]:
         """Return the algorithm for that graph."""
-        unscreened = self._bind_unscreened(info)  # It also checks the settings against the graph.
-        return cast(Algorithm[Any], Unplanned()) if self.screened else unscreened
+        algorithm = self._bind_unscreened(info)  # This also checks the settings against the graph.
+        return cast(Algorithm[Any], Unplanned()) if self.screened else algorithm
 
     def _screened_form(self) -> Self | None:
         return cast(Self, replace(cast(Any, self), screened=True))
@@ -66,7 +69,7 @@ class Screenable(GraphMethod):
 
     @default
     def planned_rounds(self) -> int:  # type: ignore[override]
-        """The screened form is finished after a number of rounds that the planner finds from the graph."""
+        """1 for the screened form, whose fixed number of rounds the planner derives from the graph, and else 0."""
         return int(self.screened)
 
     @abstractmethod
@@ -78,7 +81,7 @@ class Screenable(GraphMethod):
         """Return the penalty, whose strengths may be relative."""
 
     def _restrict_penalty(self, info: GraphInfo, ranks: NDArray[np.int64]) -> Penalty:
-        """Return the penalty on the tasks of these ranks alone."""
+        """Return the penalty restricted to the tasks of ``ranks``."""
         penalty = self._penalty()
         penalty = _link(penalty, info) if isinstance(penalty, Linked) else penalty
         from dmtl.algorithms.penalties.tree import Rooted
@@ -87,17 +90,17 @@ class Screenable(GraphMethod):
             return Rooted(penalty.relation[np.ix_(ranks, ranks)], penalty.finest[ranks])
         return penalty
 
-    def _estimate_first(self, task: Task, alone: Vec) -> Vec:
-        """Return the vector (d,) that a rank seals, given the model of learning ``alone``."""
-        return alone
+    def _estimate_first(self, task: Task, local_model: Vec) -> Vec:
+        """Return the vector (d,) that a rank seals, given its model of learning alone."""
+        return local_model
 
-    def _list_supports(self, first: Mat) -> list[Vec]:
+    def _list_supports(self, sealed_vectors: Mat) -> list[Vec]:
         """Return further sets of features (p,) that the sealed vectors (k, p) of other tasks propose."""
         return []
 
 
 class Form:
-    """What the screened form takes from a method; ``Screenable`` explains the members."""
+    """The settings and functions of a method that the screened form uses. ``Screenable`` explains the members."""
 
     def __init__(self, method: Screenable, selects: bool = True) -> None:
         self.selects = selects
@@ -110,6 +113,6 @@ class Form:
         self.list_supports = method._list_supports
 
 
-@lru_cache(maxsize=1)  # Every rank of a process needs it, and it grows with the square of their number.
+@lru_cache(maxsize=1)  # Every rank of a process needs the result, whose size is quadratic in the ranks.
 def _link(penalty: Any, info: GraphInfo) -> Penalty:
     return cast(Linked, penalty).linked(info)

@@ -1,7 +1,8 @@
 """The rounds of the screened form. In each pass, ranks flood one record of every task and then renew their own.
 
-A task counts only if its sealed record has arrived in the first pass, like those of a path to it. Once it is caught
-with two versions of a later record, it counts no longer. Where a later record is missing, the one before it stays.
+A task counts only if its sealed record has arrived in the first pass, along with the records of the ranks on a path to
+it. A task that sends two versions of a later record is excluded. If a later record is missing, the previous record
+stays.
 """
 
 from __future__ import annotations
@@ -35,13 +36,13 @@ _LARGEST = 1e30
 
 @dataclass(frozen=True, eq=False)
 class Record(Envelope):
-    """The vectors of one task in one pass, and then its vote."""
+    """The record of one task in one pass. ``numbers`` holds its vectors, followed by its vote."""
 
     numbers: Vec
 
 
 class Codec(LetterCodec[Record]):
-    """The codec of letters that hold numbers of single precision. One that is not finite counts as 0."""
+    """The codec of signed messages (letters) that hold single-precision numbers. Non-finite numbers are read as 0."""
 
     def _make_record(self, letter: Letter, header: bytes, words: Vec) -> Record:
         numbers = np.frombuffer(letter.payload, "<f4")
@@ -49,13 +50,13 @@ class Codec(LetterCodec[Record]):
 
 
 def write_payload(record: Mat, vote: float = 0.0) -> bytes:
-    """Return the payload of a letter."""
+    """Return a record and its vote as the bytes of clipped single-precision numbers."""
     return np.append(record, vote).clip(-_LARGEST, _LARGEST).astype("<f4").tobytes()
 
 
 @dataclass(frozen=True, eq=False)
 class Session:
-    """What the ranks of a process have agreed on. The planner fills the dictionaries for them before round 0."""
+    """The setup that the ranks of a process share. The planner fills its dictionaries, keyed by rank, before round 0."""
 
     form: Form
     info: GraphInfo
@@ -65,35 +66,36 @@ class Session:
     alone: dict[int, Vec] = field(default_factory=dict)
     first_records: dict[int, Mat] = field(default_factory=dict)
     authors: dict[int, Author] = field(default_factory=dict)
-    """Only of ranks that may send records."""
+    """The signers of those ranks that may send records."""
 
 
 class State(NamedTuple):
     """The state of one rank."""
 
     x: Vec
-    """(d,) Its model; that of learning alone until the first pass has ended."""
+    """The model (d,). Until the first pass has ended, it is the model of learning alone."""
     solution: Vec
-    """(d,) Its last local solution."""
+    """The last local solution (d,)."""
     store: Store[Record]
     """The records of this pass."""
     sent: int
-    """How many of them it has relayed."""
+    """The number of records of this pass that the rank has relayed."""
     passes: int
     """The number of passes that have ended."""
     ranks: NDArray[np.int64]
-    """(k,) The tasks that count, in ascending order. Like the two tables, it is empty in the first pass."""
+    """The accepted tasks (k,), in ascending order. Like ``first`` and ``latest``, it is empty in the first pass."""
     first: Block
     latest: Block
-    """(k, copies + 1, p) Their records; empty again after the last pass."""
+    """The first and the latest records (k, copies + 1, p) of the accepted tasks. Both are emptied after the last pass.
+    """
     votes: Vec
-    """(k,) Their log Bayes factors for the sealed priors; 0 until they are known."""
+    """The log Bayes factor (k,) of each accepted task for the sealed priors, or 0 until it is known."""
     proposal: Vec
-    """(d,) The model under these priors."""
+    """The model (d,) under the sealed priors."""
     cooperation: float
-    """Their posterior probability."""
+    """The posterior probability of the sealed priors."""
     trust: Vec
-    """For each neighbour, that probability times the share of its sealed model that is left after clipping."""
+    """For each neighbour, ``cooperation`` times the fraction of its sealed model that is left after clipping."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -107,18 +109,31 @@ class Screened(Unplanned, Algorithm[State]):
     _broadcasts: ClassVar[bool] = True
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return the shape of enough vectors for the slots of a message."""
+        """Return the shape of a message, which has enough rows of length d for the records in all of its slots."""
         return -(-self.session.schedule.slots * self.session.codec.record_words // task.dim), task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at the model of learning alone, with the rank's sealed record."""
-        alone = self.session.alone[view.rank]
+        local_model = self.session.alone[view.rank]
         record = self.session.first_records[view.rank]
         table = np.zeros((0, *record.shape), np.float32)
         store = self._issue([write_payload(record)], 0, view)
         ranks = np.zeros(0, np.int64)
         trust = np.full(len(view.sources), np.nan)
-        return State(alone.astype(x0.dtype), alone, store, 0, 0, ranks, table, table, np.zeros(0), alone, 0.0, trust)
+        return State(
+            local_model.astype(x0.dtype),
+            local_model,
+            store,
+            0,
+            0,
+            ranks,
+            table,
+            table,
+            np.zeros(0),
+            local_model,
+            0.0,
+            trust,
+        )
 
     def send(self, state: State, view: View) -> Block:
         """Send the same records to all neighbours."""
@@ -127,16 +142,18 @@ class Screened(Unplanned, Algorithm[State]):
         return np.broadcast_to(message, (len(view.targets), *message.shape))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Keep the new authentic records; at the end of a pass, renew the own record or the model."""
+        """Store the new authentic records. At the end of a pass, renew this rank's record or its model."""
         session = self.session
         schedule = session.schedule
         if state.passes >= schedule.passes:
             return state
         slots = session.codec.unpack(inbox, schedule.slots)
         this_pass = range(state.passes, state.passes + 1)
-        arrived = session.codec.read_new(slots, session.selection.find_kept(view.rank), this_pass, state.store.headers)
-        sent = min(state.sent + schedule.slots, len(state.store.records))
-        state = state._replace(store=state.store.add(arrived) if arrived else state.store, sent=sent)
+        new_records = session.codec.read_new(
+            slots, session.selection.find_kept(view.rank), this_pass, state.store.headers
+        )
+        sent_count = min(state.sent + schedule.slots, len(state.store.records))
+        state = state._replace(store=state.store.add(new_records) if new_records else state.store, sent=sent_count)
         passes = schedule.count_passes_ending(view.round)
         if passes <= state.passes:
             return state
@@ -146,71 +163,82 @@ class Screened(Unplanned, Algorithm[State]):
         """Return the state with the records of the store in its tables."""
         shape = state.first.shape[1:]
         records = [record for record in state.store.records if record.origin != rank]
-        if not state.passes:  # Liars at a cut could otherwise bring in all their colluders.
-            withholding = self.session.selection.find_kept(rank) - self.session.codec.seals.origins
-            linked = self.session.selection.find_linked(rank, withholding.union(record.origin for record in records))
-            records = [record for record in records if record.origin in linked]
+        if not state.passes:  # Attackers at a graph cut could otherwise bring in all their colluders.
+            unsealed_ranks = self.session.selection.find_kept(rank) - self.session.codec.seals.origins
+            reachable_ranks = self.session.selection.find_linked(
+                rank, unsealed_ranks.union(record.origin for record in records)
+            )
+            records = [record for record in records if record.origin in reachable_ranks]
         origins = np.array([record.origin for record in records], np.int64)
         numbers = np.array([record.numbers for record in records], np.float32).reshape(-1, prod(shape) + 1)
         vectors = numbers[:, :-1].reshape(-1, *shape)
         if not state.passes:
             ranks, order = np.unique(np.append(origins, rank), return_index=True)
-            first = np.concatenate((vectors, self.session.first_records[rank][None]), dtype=np.float32)[order]
-            latest = first.copy()
-            latest[:, -1] = 0
-            return state._replace(ranks=ranks, first=first, latest=latest, votes=np.zeros(len(ranks)))
+            first_records = np.concatenate((vectors, self.session.first_records[rank][None]), dtype=np.float32)[order]
+            latest_records = first_records.copy()
+            latest_records[:, -1] = 0
+            return state._replace(ranks=ranks, first=first_records, latest=latest_records, votes=np.zeros(len(ranks)))
         matches = state.ranks[:, None] == origins
         rows, arrivals = matches.nonzero()
-        latest = state.latest.copy()
-        latest[rows] = vectors[arrivals]
+        latest_records = state.latest.copy()
+        latest_records[rows] = vectors[arrivals]
         votes = state.votes.copy()
         votes[rows] = numbers[arrivals, -1]
-        kept = matches.sum(axis=1) < 2
-        return state._replace(ranks=state.ranks[kept], first=state.first[kept], latest=latest[kept], votes=votes[kept])
+        is_consistent = matches.sum(axis=1) < 2
+        return state._replace(
+            ranks=state.ranks[is_consistent],
+            first=state.first[is_consistent],
+            latest=latest_records[is_consistent],
+            votes=votes[is_consistent],
+        )
 
     def _end_pass(self, state: State, passes: int, task: Likelihood, view: View) -> State:
+        """Update the model after the first and the last pass, and sign the next record unless this pass is the last."""
         session = self.session
-        own = int(state.ranks.searchsorted(view.rank))
-        latest = state.latest.astype(np.float64)
-        learner = Learner(session.form, session.info, state.ranks, state.first.astype(np.float64), own, task)
+        local_index = int(state.ranks.searchsorted(view.rank))
+        latest_records = state.latest.astype(np.float64)
+        learner = Learner(session.form, session.info, state.ranks, state.first.astype(np.float64), local_index, task)
         is_last = passes == session.schedule.passes
-        alone = session.alone[view.rank]
+        local_model = session.alone[view.rank]
         if not state.passes:
-            proposal, vote = learner.weigh_sealed(alone)
+            proposal, vote = learner.weigh_sealed(local_model)
             state = state._replace(proposal=proposal, votes=np.where(state.ranks == view.rank, vote, 0.0))
         if is_last or not state.passes:
-            prior_odds = estimate_prior_odds(np.delete(state.votes, own), -(-session.selection.count // 5))
-            cooperation = float(expit(prior_odds + state.votes[own]))
-            model = learner.conclude(latest, alone, state.proposal, state.votes[own], cooperation)
+            prior_odds = estimate_prior_odds(np.delete(state.votes, local_index), -(-session.selection.count // 5))
+            cooperation = float(expit(prior_odds + state.votes[local_index]))
+            model = learner.conclude(latest_records, local_model, state.proposal, state.votes[local_index], cooperation)
             trust = cooperation * (np.equal.outer(view.sources, state.ranks) @ learner.measure_shares())
             state = state._replace(x=model.astype(state.x.dtype), cooperation=cooperation, trust=trust)
         state = state._replace(passes=passes, sent=0)
         if is_last:
             return state._replace(store=Store(session.codec), first=state.first[:0], latest=state.latest[:0])
-        latest[own], solution = learner.renew_record(latest, state.solution)
-        state = state._replace(solution=solution, latest=latest.clip(-_LARGEST, _LARGEST).astype(np.float32))
-        return state._replace(store=self._issue(self._list_versions(state, own, view), passes, view))
+        latest_records[local_index], solution = learner.renew_record(latest_records, state.solution)
+        state = state._replace(solution=solution, latest=latest_records.clip(-_LARGEST, _LARGEST).astype(np.float32))
+        return state._replace(store=self._issue(self._list_versions(state, local_index, view), passes, view))
 
-    def _list_versions(self, state: State, own: int, view: View) -> list[bytes]:
-        """Return what the rank signs in a later pass."""
-        return [write_payload(state.latest[own], state.votes[own])]
+    def _list_versions(self, state: State, local_index: int, view: View) -> list[bytes]:
+        """Return the payloads that the rank signs in a later pass. An honest rank signs exactly one."""
+        return [write_payload(state.latest[local_index], state.votes[local_index])]
 
     def _issue(self, versions: list[bytes], pass_number: int, view: View) -> Store[Record]:
+        """Return a new store that holds the signed ``versions``, or an empty store if the rank may not send records."""
         codec = self.session.codec
         author = self.session.authors.get(view.rank)
         letters = [codec.seals.issue(author, payload, pass_number) for payload in versions if author]
         return Store(codec, tuple(map(codec.write, letters)))
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """Return how far each neighbour counts, and the probability that the task is like the others."""
+        """Return the trust in each neighbour, and the probability that the task is related to the others."""
         return {"trust": state.trust, "cooperation": state.cooperation}
 
     def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
-        saved = {rank: state.store.find_first_letter(rank) for rank, state in states.items()}
+        first_letters = {rank: state.store.find_first_letter(rank) for rank, state in states.items()}
         for rank in states.keys() & self.session.authors.keys():
-            if len(first := states[rank].first):
-                saved[rank] = self.session.authors[rank].write(write_payload(first[states[rank].ranks == rank]), 0)
-        self.session.codec.seals.restore(saved, gather)
+            if len(first_records := states[rank].first):
+                first_letters[rank] = self.session.authors[rank].write(
+                    write_payload(first_records[states[rank].ranks == rank]), 0
+                )
+        self.session.codec.seals.restore(first_letters, gather)
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
@@ -218,7 +246,7 @@ class Forging(Screened):
     """The algorithm of a rank that signs false records, and may drop those of honest ranks or equivocate."""
 
     forge: Callable[[Block, Block, View], Mat]
-    """Returns a false record, from the first and the latest ones of the honest ranks."""
+    """A function that returns a false record, given the first and the latest records of the honest ranks."""
     relay: str
     votes_for_alone: bool
 
@@ -229,10 +257,12 @@ class Forging(Screened):
             state = state._replace(store=Store(self.session.codec, records), sent=len(records))
         return super().send(state, view)
 
-    def _list_versions(self, state: State, own: int, view: View) -> list[bytes]:
+    def _list_versions(self, state: State, local_index: int, view: View) -> list[bytes]:
         is_honest = ~np.isin(state.ranks, view.colluders)
         if not is_honest.any():
             return []
-        forged = self.forge(state.first[is_honest].astype(np.float64), state.latest[is_honest].astype(np.float64), view)
-        true = super()._list_versions(state, own, view) if self.relay == "equivocate" else []
-        return [write_payload(forged, -DECISIVE if self.votes_for_alone else DECISIVE), *true]
+        forged_record = self.forge(
+            state.first[is_honest].astype(np.float64), state.latest[is_honest].astype(np.float64), view
+        )
+        honest_payloads = super()._list_versions(state, local_index, view) if self.relay == "equivocate" else []
+        return [write_payload(forged_record, -DECISIVE if self.votes_for_alone else DECISIVE), *honest_payloads]
