@@ -1,1 +1,1 @@
-"""Lifted forms: a penalty on all models as a sum over ranks, by means of a variable on which all ranks agree."""
+"""Lifted forms, which write a penalty on all models as a sum over ranks by means of a consensus variable."""

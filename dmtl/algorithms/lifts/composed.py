@@ -15,53 +15,53 @@ __all__ = ["Composed"]
 
 @dataclass(frozen=True, slots=True)
 class Composed(Lift):
-    """Models w = p + q: p has a lift, and q a penalty that couples no tasks, so q never leaves its rank."""
+    """The lift of models w = p + q, where p has a lift, and the penalty of q couples no tasks, so q is never sent."""
 
     lift: Lift
     private: Separable
 
     @property
     def copies(self) -> int:
-        """Those of p's lift."""
+        """The number of copies of z in the lift of p."""
         return self.lift.copies
 
     def sizes(self, d: int) -> tuple[int, int]:
-        """Return those of p's lift, with q in u."""
-        private, shared = self.lift.sizes(d)
-        return private + d, shared
+        """Return the lengths of u and z: those in the lift of p, with q appended to u."""
+        private_size, shared_size = self.lift.sizes(d)
+        return private_size + d, shared_size
 
     def start(self, x0: Vec) -> Pair:
-        """Return p = x0, q = 0."""
+        """Return the initial u and z, with p = x0 and q = 0."""
         u, z = self.lift.start(x0)
         return np.concatenate((u, np.zeros_like(x0))), z
 
     def model(self, u: Vec, z: Mat) -> Vec:
         """Return p + q."""
-        upper, lower = _parts(u)
-        return self.lift.model(upper, z) + lower
+        lifted_part, private_part = _parts(u)
+        return self.lift.model(lifted_part, z) + private_part
 
     def column(self, u: Vec, z: Mat) -> Vec:
-        """Return p above q."""
-        upper, lower = _parts(u)
-        return np.concatenate((self.lift.column(upper, z), lower))
+        """Return the column of W, with p stacked above q."""
+        lifted_part, private_part = _parts(u)
+        return np.concatenate((self.lift.column(lifted_part, z), private_part))
 
-    def smoothness(self, loss: float) -> float:
-        """Return the sum of those of p's lift and of the loss, because both parts enter the model."""
-        return self.lift.smoothness(loss) + loss
+    def smoothness(self, loss_smoothness: float) -> float:
+        """Return the sum of the Lipschitz constants of p's lift and of the loss, because both parts enter the model."""
+        return self.lift.smoothness(loss_smoothness) + loss_smoothness
 
     def grad(self, u: Vec, z: Mat, g: Vec) -> Pair:
-        """Return the gradient by both parts."""
-        first, shared = self.lift.grad(_parts(u)[0], z, g)
-        return np.concatenate((first, g)), shared
+        """Return the gradient with respect to both parts."""
+        u_gradient, z_gradient = self.lift.grad(_parts(u)[0], z, g)
+        return np.concatenate((u_gradient, g)), z_gradient
 
     def prox(self, u: Vec, z: Mat, step: float) -> Pair:
         """Return the proximal maps of both parts."""
-        upper, lower = _parts(u)
-        first, shared = self.lift.prox(upper, z, step)
-        return np.concatenate((first, self.private.prox(lower[:, None], step)[:, 0])), shared
+        lifted_part, private_part = _parts(u)
+        new_lifted_part, new_z = self.lift.prox(lifted_part, z, step)
+        return np.concatenate((new_lifted_part, self.private.prox(private_part[:, None], step)[:, 0])), new_z
 
 
 def _parts(u: Vec) -> tuple[Vec, Vec]:
-    """Return the private variable of p's lift, d or d + 1 numbers, and q (d,)."""
+    """Split ``u`` into the private variable of p's lift, which has d or d + 1 entries, and q (d,)."""
     d = len(u) // 2
     return u[: len(u) - d], u[len(u) - d :]

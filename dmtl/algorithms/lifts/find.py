@@ -1,4 +1,4 @@
-"""The lift of each penalty."""
+"""The look-up of the lifted form of each penalty."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ __all__ = ["check_lift", "lift_of"]
 
 
 def _compose(penalty: Parted, ranks: int) -> Lift:
-    shared, private = penalty.parts
-    return Composed(lift_of(shared, ranks), private)
+    shared_penalty, private_penalty = penalty.parts
+    return Composed(lift_of(shared_penalty, ranks), private_penalty)
 
 
 _LIFTS: dict[type, tuple[str, Callable[[Any, int], Lift]]] = {
@@ -36,23 +36,28 @@ _LIFTS: dict[type, tuple[str, Callable[[Any, int], Lift]]] = {
     RobustFeatures: ("robust-features", _compose),
     SquaredNuclear: ("squared-nuclear", lambda g, ranks: Fraction(g.strength / 2)),
 }
-"""The name and the lift of each penalty that has one, from its settings and the number of ranks"""
+"""For each penalty with a lift: its name, and a function that makes the lift from it and the number of ranks."""
 
 
-def lift_of(penalty: Penalty | None, ranks: int, common: bool = False) -> Lift:
-    """Return the lift of a penalty that couples ``ranks`` tasks; with ``common`` or without a penalty, of one model."""
-    if penalty is None or common:
+def lift_of(penalty: Penalty | None, ranks: int, is_common: bool = False) -> Lift:
+    """Return the lift of a penalty that couples ``ranks`` tasks.
+
+    With ``is_common``, or without a penalty, the lift has one model for all ranks.
+    """
+    if penalty is None or is_common:
         return Common(penalty, ranks)
     return _LIFTS[type(penalty)][1](penalty, ranks)
 
 
-def check_lift(method: str, penalty: Any, common: bool = False) -> None:
-    """Raise ConfigError for a penalty without a lift; with ``common``, for one that is not of a single model."""
-    if penalty is None or (type(penalty) in _LIFTS and not common):
+def check_lift(method: str, penalty: Any, is_common: bool = False) -> None:
+    """Raise ConfigError if the penalty has no lift or, with ``is_common``, does not apply to a single model."""
+    if penalty is None or (type(penalty) in _LIFTS and not is_common):
         return
-    if not common:
-        known = ", ".join(name for name, _ in _LIFTS.values())
-        raise ConfigError(f"'{method}' has penalty={penalty}, which has no lifted form. Those that have one: {known}.")
+    if not is_common:
+        penalty_names = ", ".join(name for name, _ in _LIFTS.values())
+        raise ConfigError(
+            f"'{method}' has penalty={penalty}, which has no lifted form. Those that have one: {penalty_names}."
+        )
     if not isinstance(penalty, Penalty) or penalty.copies != 1:
         raise ConfigError(
             f"'{method}' has penalty={penalty} and common=true, which is for penalties of one model, such as l1. "

@@ -16,69 +16,70 @@ __all__ = ["Free", "free_lift"]
 
 @dataclass(frozen=True, slots=True)
 class Free(Lift):
-    """Another lift for the parameters of the features; the intercepts follow in u, in the unit of the model there.
+    """A lift that applies an inner lift to the coefficients of the features, and leaves the intercepts unpenalised.
 
-    phi_t does not depend on them, so they never leave their rank.
+    The intercepts are appended to u, multiplied by the inner lift's ``unit``. phi_t does not depend on them, so they
+    never leave their rank.
     """
 
     lift: Lift
     intercepts: int
-    """number of intercepts of a task, at least 1"""
+    """The number of intercepts of a task, at least 1."""
 
     @property
     def copies(self) -> int:
-        """That of the other lift."""
+        """The number of copies of z in the inner lift."""
         return self.lift.copies
 
     @property
     def smooth(self) -> bool:
-        """That of the other lift."""
+        """Whether the inner lift is smooth."""
         return self.lift.smooth
 
     def sizes(self, d: int) -> tuple[int, int]:
-        """Return those of the other lift, with the intercepts in u."""
-        private, shared = self.lift.sizes(d - self.intercepts)
-        return private + self.intercepts, shared
+        """Return the lengths of u and z: those of the inner lift, with the intercepts appended to u."""
+        private_size, shared_size = self.lift.sizes(d - self.intercepts)
+        return private_size + self.intercepts, shared_size
 
     def start(self, x0: Vec) -> Pair:
-        """Return the start of the other lift, and the intercepts of ``x0``."""
+        """Return the inner lift's initial u and z, with the intercepts of ``x0`` appended to u."""
         u, z = self.lift.start(x0[: -self.intercepts])
         return np.concatenate((u, x0[-self.intercepts :] * x0.dtype.type(self.lift.unit))), z
 
     def model(self, u: Vec, z: Mat) -> Vec:
-        """Return the other lift's model, then the intercepts."""
+        """Return the inner lift's model, followed by the intercepts."""
         return np.concatenate((self.lift.model(u[: -self.intercepts], z), self._bare(u)))
 
     def column(self, u: Vec, z: Mat) -> Vec:
-        """Return the other lift's column with the intercepts in the upper part, and 0 in place of them in the lower."""
-        bare, inner = self._bare(u), u[: -self.intercepts]
-        column, d = self.lift.column(inner, z), len(self.lift.model(inner, z))
-        lower = (column[d:], np.zeros_like(bare)) if len(column) > d else ()
-        return np.concatenate((column[:d], bare, *lower))
+        """Return the inner lift's column, with the intercepts after its upper part and zeros after any lower part."""
+        intercepts, inner_u = self._bare(u), u[: -self.intercepts]
+        column, d = self.lift.column(inner_u, z), len(self.lift.model(inner_u, z))
+        lower_part = (column[d:], np.zeros_like(intercepts)) if len(column) > d else ()
+        return np.concatenate((column[:d], intercepts, *lower_part))
 
-    def smoothness(self, loss: float) -> float:
-        """Return that of the other lift, or that of the loss by the intercepts alone if it is larger."""
-        return max(self.lift.smoothness(loss), loss / self.lift.unit**2)
+    def smoothness(self, loss_smoothness: float) -> float:
+        """Return the inner lift's Lipschitz constant, or that of the loss in the intercepts alone if it is larger."""
+        return max(self.lift.smoothness(loss_smoothness), loss_smoothness / self.lift.unit**2)
 
     def grad(self, u: Vec, z: Mat, g: Vec) -> Pair:
-        """Return the gradient of the other lift, and that of the loss by the intercepts."""
-        first, shared = self.lift.grad(u[: -self.intercepts], z, g[: -self.intercepts])
-        return np.concatenate((first, g[-self.intercepts :] / g.dtype.type(self.lift.unit))), shared
+        """Return the inner lift's gradient, extended by the gradient of the loss with respect to the intercepts."""
+        u_gradient, z_gradient = self.lift.grad(u[: -self.intercepts], z, g[: -self.intercepts])
+        return np.concatenate((u_gradient, g[-self.intercepts :] / g.dtype.type(self.lift.unit))), z_gradient
 
     def prox(self, u: Vec, z: Mat, step: float) -> Pair:
-        """Return the proximal map of the other lift, and the same intercepts."""
-        first, shared = self.lift.prox(u[: -self.intercepts], z, step)
-        return np.concatenate((first, u[-self.intercepts :])), shared
+        """Return the inner lift's proximal map, with the intercepts unchanged."""
+        new_u, new_z = self.lift.prox(u[: -self.intercepts], z, step)
+        return np.concatenate((new_u, u[-self.intercepts :])), new_z
 
     def _bare(self, u: Vec) -> Vec:
-        bare: Vec = u[-self.intercepts :] / u.dtype.type(self.lift.unit)
-        return bare
+        intercepts: Vec = u[-self.intercepts :] / u.dtype.type(self.lift.unit)
+        return intercepts
 
 
 def free_lift(lift: Lift, intercepts: int) -> Lift:
-    """Return the lift for tasks with that many intercepts: its penalty leaves them free."""
+    """Return a form of the lift whose penalty does not apply to the last ``intercepts`` parameters."""
     if not intercepts:
         return lift
-    if isinstance(lift, Common):  # one model for all ranks, intercepts included
+    if isinstance(lift, Common):  # All ranks share one model, including its intercepts.
         return lift if lift.penalty is None else replace(lift, penalty=free(lift.penalty, intercepts))
     return Free(lift, intercepts)

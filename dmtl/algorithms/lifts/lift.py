@@ -12,11 +12,11 @@ from dmtl.core.types import Mat, Vec
 __all__ = ["Lift", "Pair"]
 
 Pair = tuple[Vec, Mat]
-"""(p,) the private variable u of a rank and (copies, q) its copies of the shared variable z"""
+"""A rank's private variable u (p,) and its copies (copies, q) of the shared variable z."""
 
 
 class Lift(Component, ABC):
-    """A penalty g of W as min over z of sum_t phi_t(u_t, z): ranks agree on z, and u_t stays on its rank.
+    """A penalty g(W) written as min over z of sum_t phi_t(u_t, z). Ranks agree on z, and u_t stays on its rank.
 
     The problem becomes min sum_t [f_t(model(u_t, z_t)) + phi_t(u_t, z_t)], z_t equal on all edges. phi_t is the sum of
     a smooth part, whose gradient is added to that of f_t, and of a part with a proximal map. Where that map is known
@@ -28,7 +28,7 @@ class Lift(Component, ABC):
 
     @default
     def copies(self) -> int:
-        """Number of copies of z on a rank, at least 1."""
+        """The number of copies of z on a rank, at least 1."""
         return 1
 
     @default
@@ -38,33 +38,33 @@ class Lift(Component, ABC):
 
     @default
     def unit(self) -> float:
-        """The factor with which u contains the model."""
+        """The factor by which the model is multiplied in u."""
         return 1.0
 
     def sizes(self, d: int) -> tuple[int, int]:
-        """(p, q): the lengths of u and of one copy of z."""
+        """Return the lengths p of u and q of one copy of z, for a model with ``d`` parameters."""
         return d, d
 
     @abstractmethod
     def start(self, x0: Vec) -> Pair:
-        """u (p,) and z (copies, q) at the model ``x0`` (d,), the same on all ranks."""
+        """Return u (p,) and z (copies, q) for the initial model ``x0`` (d,), which is the same on all ranks."""
 
     def model(self, u: Vec, z: Mat) -> Vec:
-        """(d,) the model."""
+        """Return the model (d,) that ``u`` and ``z`` represent."""
         return u
 
     def column(self, u: Vec, z: Mat) -> Vec:
-        """(D,) the rank's column of W as it is reported: the model, or its upper part above its lower part."""
+        """Return the rank's column (D,) of W as it is reported: the model, or its two parts stacked."""
         return self.model(u, z)
 
-    def smoothness(self, loss: float) -> float:
-        """Lipschitz constant of the smooth part's gradient, where that of the loss is ``loss``."""
-        return loss
+    def smoothness(self, loss_smoothness: float) -> float:
+        """Return the Lipschitz constant of the smooth part's gradient, given that of the loss's gradient."""
+        return loss_smoothness
 
     def grad(self, u: Vec, z: Mat, g: Vec) -> Pair:
-        """The smooth part's gradient, ``g`` (d,) being that of the loss at the model."""
+        """Return the smooth part's gradient in u and z, given the gradient ``g`` (d,) of the loss at the model."""
         return g, np.zeros_like(z)
 
     @abstractmethod
     def prox(self, u: Vec, z: Mat, step: float) -> Pair:
-        """Proximal map of ``step`` times the other part."""
+        """Return the proximal map of ``step`` times the non-smooth part of phi_t."""

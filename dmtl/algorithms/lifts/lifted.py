@@ -22,7 +22,7 @@ from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Recovery, 
 __all__ = ["NEEDS", "Engine", "Lifted", "Local", "State"]
 
 NEEDS = Needs.FRESH | Needs.UNDIRECTED | Needs.DOUBLY_STOCHASTIC | Needs.STATIC | Needs.SMOOTH
-"""needs of every method that solves a lifted form"""
+"""The requirements of every method that solves a lifted form."""
 
 
 class Local(NamedTuple):
@@ -31,7 +31,7 @@ class Local(NamedTuple):
     lift: Lift
     task: Task
     smoothness: float
-    """Lipschitz constant of the smooth part's gradient, the largest of all ranks"""
+    """The Lipschitz constant of the smooth part's gradient, maximised over all ranks."""
 
     def grad(self, u: Vec, z: Mat) -> Pair:
         """Return the gradient of the smooth part."""
@@ -39,41 +39,46 @@ class Local(NamedTuple):
 
 
 class Engine(Component, ABC):
-    """A solver of min sum_t [s_t(u_t, z_t) + r_t(u_t, z_t)], all z_t equal: s_t smooth, r_t with a proximal map.
+    """A solver of min sum_t [s_t(u_t, z_t) + r_t(u_t, z_t)] with all z_t equal.
 
-    Its state is a NamedTuple with u (p,) and z (copies, q), at which the objective is measured, and y (copies, q),
-    whose sum over all copies and ranks is 0 in every round.
+    The terms s_t are smooth, and the terms r_t have a proximal map.
+
+    The solver's state is a NamedTuple with u (p,) and z (copies, q), at which the objective is measured, and y (copies,
+    q), whose sum over all copies and ranks is 0 in every round.
     """
 
     __slots__ = ()
 
     @abstractmethod
     def start(self, u: Vec, z: Mat, here: Local) -> Any:
-        """The state before the first exchange."""
+        """Return the state before the first exchange. ``here`` is this rank's term of the problem."""
 
     @abstractmethod
     def message(self, state: Any) -> Mat:
-        """(copies, q) the matrix to average with the neighbours."""
+        """Return the matrix (copies, q) that is averaged with the neighbours."""
 
     @abstractmethod
-    def step(self, state: Any, mixed: Mat, here: Local) -> Any:
-        """The next state; ``mixed`` (copies, q) is (I + M) / 2 times ``message``, M the weights of all copies."""
+    def step(self, state: Any, mixed: Mat, local_problem: Local) -> Any:
+        """Return the next state.
+
+        ``mixed`` (copies, q) is (I + M) / 2 times the message, where M holds the mixing weights of all copies.
+        """
 
 
 class State(NamedTuple):
     """The model, and the state of the engine."""
 
     x: Vec
-    """(d,) the model"""
+    """The model (d,)."""
     smoothness: Largest
-    """(q,) the largest Lipschitz constant so far, in all entries"""
+    """The largest Lipschitz constant so far, repeated in all q entries of a message."""
     inner: Any
-    """the engine's state"""
+    """The state of the engine."""
 
 
 @dataclass(frozen=True, slots=True)
 class Lifted(Algorithm[State]):
-    """A lifted form and an engine on one graph.
+    """The algorithm that solves a lifted form with an engine on a given graph.
 
     Before the engine starts, as many rounds as the diameter find the largest Lipschitz constant of all ranks. A rank
     with several copies of z sends their average, and mixes each copy with that average: this is mixing by the matrix
@@ -89,16 +94,16 @@ class Lifted(Algorithm[State]):
     recovery: ClassVar[Recovery] = Recovery.RESTARTS
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return (1, q)."""
+        """Return (1, q), where q is the length of the shared variable z."""
         return 1, self._free(task).sizes(task.dim)[1]
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``."""
-        local = self._free(task).smoothness(cast(Smooth, task).smoothness)
-        return self._start(x0, Largest(np.full(self.message_shape(task)[1], local, x0.dtype)), task)
+        local_smoothness = self._free(task).smoothness(cast(Smooth, task).smoothness)
+        return self._start(x0, Largest(np.full(self.message_shape(task)[1], local_smoothness, x0.dtype)), task)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
-        """Send the average of the engine's matrix; in the first rounds the largest Lipschitz constant."""
+        """Send the mean row of the engine's matrix or, in the first rounds, the largest Lipschitz constant so far."""
         return (self.engine.message(state.inner).mean(axis=0) if self._ready(state) else state.smoothness.x,)
 
     @property
@@ -107,7 +112,7 @@ class Lifted(Algorithm[State]):
         return Payload.MODELS if isinstance(self.lift, Common) else Payload.OTHER
 
     def _read_models(self, state: State, messages: Block, view: View) -> Mat | None:
-        """Return the common model, once the messages no longer hold Lipschitz constants."""
+        """Return the neighbours' copies of the common model, or None while messages hold Lipschitz constants."""
         return messages[:, 0] if self._ready(state) else None
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -115,10 +120,10 @@ class Lifted(Algorithm[State]):
         if not self._ready(state):
             state = state._replace(smoothness=state.smoothness.updated(inbox.messages[:, 0], inbox.valid))
             return self._start(state.x, state.smoothness, task) if self._ready(state) else state
-        mixed = (self.engine.message(state.inner) + mix()) / 2
-        inner = self.engine.step(state.inner, mixed, self._local(state.smoothness, task))
-        column = self._free(task).column(inner.u, inner.z)
-        return state._replace(x=columns(column, len(column) // task.dim), inner=inner)
+        mixed_message = (self.engine.message(state.inner) + mix()) / 2
+        engine_state = self.engine.step(state.inner, mixed_message, self._local(state.smoothness, task))
+        column = self._free(task).column(engine_state.u, engine_state.z)
+        return state._replace(x=columns(column, len(column) // task.dim), inner=engine_state)
 
     def column(self, state: State, task: Task) -> Vec:
         """Return the rank's column of W (D,): the model, or its two parts."""
@@ -133,8 +138,9 @@ class Lifted(Algorithm[State]):
 
     def _start(self, x: Vec, smoothness: Largest, task: Task) -> State:
         """Start the engine at ``x`` with the largest Lipschitz constant so far."""
-        here = self._local(smoothness, task)
-        return State(x, smoothness, self.engine.start(*here.lift.start(x), here))
+        local_problem = self._local(smoothness, task)
+        return State(x, smoothness, self.engine.start(*local_problem.lift.start(x), local_problem))
 
     def _free(self, task: Task) -> Lift:
+        """Return the lift that leaves the task's intercepts unpenalised."""
         return free_lift(self.lift, task.intercepts)

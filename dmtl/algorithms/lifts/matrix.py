@@ -27,7 +27,7 @@ def pack(matrix: Mat) -> Vec:
 
 
 def unpack(packed: Vec) -> Mat:
-    """Return the symmetric matrix (d, d)."""
+    """Return the symmetric matrix (d, d) that ``pack`` turned into the vector ``packed``."""
     return square(packed / _weights(order(packed), packed.dtype))
 
 
@@ -36,16 +36,16 @@ def _weights(d: int, dtype: np.dtype[Any]) -> Vec:
 
 
 def projected(u: Vec, z: Vec) -> Pair:
-    """Project ((D, w), (w', s)) on the positive semidefinite matrices; u = (sqrt 2 w, s), z = D packed."""
+    """Project ((D, w), (w', s)) on the positive semidefinite matrices, where u = (sqrt 2 w, s) and z is D, packed."""
     d = len(u) - 1
-    whole = np.empty((d + 1, d + 1), u.dtype)
-    whole[:d, :d] = unpack(z)
-    whole[d, :d] = whole[:d, d] = u[:d] / _ROOT
-    whole[d, d] = u[d]
-    values, vectors = np.linalg.eigh(whole)
-    up = vectors[:, values > 0]
-    whole = (up * values[values > 0]) @ up.T
-    return np.append(whole[:d, d] * _ROOT, whole[d, d]), pack(whole[:d, :d])
+    block_matrix = np.empty((d + 1, d + 1), u.dtype)
+    block_matrix[:d, :d] = unpack(z)
+    block_matrix[d, :d] = block_matrix[:d, d] = u[:d] / _ROOT
+    block_matrix[d, d] = u[d]
+    values, vectors = np.linalg.eigh(block_matrix)
+    positive_vectors = vectors[:, values > 0]
+    block_matrix = (positive_vectors * values[values > 0]) @ positive_vectors.T
+    return np.append(block_matrix[:d, d] * _ROOT, block_matrix[d, d]), pack(block_matrix[:d, :d])
 
 
 class _Bordered(Lift):
@@ -63,54 +63,55 @@ class _Bordered(Lift):
         return d + 1, length(d)
 
     def model(self, u: Vec, z: Mat) -> Vec:
-        """Return w."""
+        """Return the model w."""
         return u[:-1] / _ROOT
 
 
 @dataclass(frozen=True, slots=True)
 class Trace(_Bordered):
-    """Trace norm: phi_t = strength / (2 sqrt T) (s_t + tr D) where ((D, w), (w', s_t)) >= 0, else infinite.
+    """The lift of the trace norm: phi_t = strength / (2 sqrt T) (s_t + tr D) subject to ((D, w), (w', s_t)) >= 0.
 
     The smallest s_t is w' D^-1 w, the best D is (W W')^(1/2) / sqrt T, and the sum is then strength |W|_*.
-    Ours: the factor 1 / sqrt T in D, which gives s and D fitting scales.
+    The factor 1 / sqrt T in D is our addition, and gives s and D matching scales.
     """
 
     strength: Strength
     ranks: int
 
     def start(self, x0: Vec) -> Pair:
-        """Return the best D for equal models."""
+        """Return the initial u and z, with the D that is optimal if all models equal ``x0``."""
         size = float(np.linalg.norm(x0))
         return np.append(x0 * _ROOT, x0.dtype.type(size)), pack(np.outer(x0, x0 / (size or 1)))[None]
 
-    def smoothness(self, loss: float) -> float:
-        """Return half of that of the loss."""
-        return loss / 2
+    def smoothness(self, loss_smoothness: float) -> float:
+        """Return half of the Lipschitz constant of the loss."""
+        return loss_smoothness / 2
 
     def grad(self, u: Vec, z: Mat, g: Vec) -> Pair:
-        """Return the gradient of the loss; it is 0 by s and D."""
+        """Return the gradient of the loss, which is 0 with respect to s and D."""
         return np.append(g / _ROOT, g.dtype.type(0)), np.zeros_like(z)
 
     def prox(self, u: Vec, z: Mat, step: float) -> Pair:
         """Subtract the costs of s and tr D, then project: one eigendecomposition."""
         cost = step * amount(self.strength) / (2 * sqrt(self.ranks))
         d = len(u) - 1
-        lower, less = u.copy(), z[0] - cost * pack(np.eye(d, dtype=z.dtype))
-        lower[d] -= cost
-        w, packed = projected(lower, less)
-        return w, packed[None]
+        shifted_u, shifted_z = u.copy(), z[0] - cost * pack(np.eye(d, dtype=z.dtype))
+        shifted_u[d] -= cost
+        w, packed_matrix = projected(shifted_u, shifted_z)
+        return w, packed_matrix[None]
 
 
 @dataclass(frozen=True, slots=True)
 class Fraction(_Bordered):
-    """c w' A^-1 w and ridge / 2 |w|^2, with low <= A <= high and tr A <= low d + room, the order that of eigenvalues.
+    """The lift of c w' A^-1 w + ridge / 2 |w|^2, with the eigenvalues of A in [low, high] and tr A <= low d + room.
 
     phi_t = c s_t where ((A, w), (w', s_t)) >= 0, and A is within those bounds.
-    Clusters of tasks: c = strength eta (1 + eta), low = eta, high = 1 + eta, room = k. The squared trace norm, and
-    learned relations: c = strength / 2, low = 0, high infinite, room = 1.
-    Ours: the form with s_t, because w' A^-1 w has no Lipschitz gradient, so that no step is safe for all w. Each of the
-    two conditions has a projection, and their intersection has none: a rank holds a copy of A for each. A is in units
-    of its start, the multiple of I that fits its bounds: steps for w and A then fit each other for models of size 1.
+    The field ``cost`` is c. For clusters of tasks, c = strength eta (1 + eta), low = eta, high = 1 + eta, room = k. For
+    the squared trace norm and for learned relations, c = strength / 2, low = 0, high infinite, room = 1. The form with
+    s_t is our own. It is needed because w' A^-1 w has no Lipschitz gradient, so that no step is safe for all w. Each of
+    the two conditions has a projection, but their intersection has none, so a rank holds a copy of A for each. A is in
+    units of its start, the multiple of I that fits its bounds: the same step size then suits w and A for models of size
+    1.
     """
 
     cost: float
@@ -122,42 +123,43 @@ class Fraction(_Bordered):
     copies: ClassVar[int] = 2
 
     def start(self, x0: Vec) -> Pair:
-        """Return a multiple of I."""
-        packed = pack(np.eye(len(x0), dtype=x0.dtype))
-        return np.append(x0 * _ROOT, x0.dtype.type(float(x0 @ x0))), np.stack([packed, packed])
+        """Return the initial u and z, in which both copies of A are a multiple of I."""
+        packed_identity = pack(np.eye(len(x0), dtype=x0.dtype))
+        return np.append(x0 * _ROOT, x0.dtype.type(float(x0 @ x0))), np.stack([packed_identity, packed_identity])
 
-    def smoothness(self, loss: float) -> float:
-        """Return half of that of the loss and the ridge."""
-        return (loss + self.ridge) / 2
+    def smoothness(self, loss_smoothness: float) -> float:
+        """Return half of the Lipschitz constant of the loss plus the ridge."""
+        return (loss_smoothness + self.ridge) / 2
 
     def grad(self, u: Vec, z: Mat, g: Vec) -> Pair:
-        """Return the gradient of the loss and the ridge; it is 0 by s and A."""
+        """Return the gradient of the loss and the ridge, which is 0 with respect to s and A."""
         return np.append(g / _ROOT + self.ridge / 2 * u[:-1], g.dtype.type(0)), np.zeros_like(z)
 
     def prox(self, u: Vec, z: Mat, step: float) -> Pair:
         """Project one copy on the positive semidefinite matrices, and the eigenvalues of the other on their bounds."""
         unit = self._unit(len(u) - 1)
-        lower = u.copy()
-        lower[-1] -= step * self.cost / unit
-        w, packed = projected(lower, z[0])
+        shifted_u = u.copy()
+        shifted_u[-1] -= step * self.cost / unit
+        w, packed_matrix = projected(shifted_u, z[0])
         values, vectors = np.linalg.eigh(unpack(z[1]))
         low, high = self.low / unit, self.high / unit
-        within = low + clipped(values - low, high - low, self.room / unit)
-        return w, np.stack([packed, pack((vectors * within) @ vectors.T)])
+        bounded_values = low + clipped(values - low, high - low, self.room / unit)
+        return w, np.stack([packed_matrix, pack((vectors * bounded_values) @ vectors.T)])
 
     def _unit(self, d: int) -> float:
+        """Return the unit of A: the largest a for which a I (d, d) meets the bounds."""
         return self.low + min(self.high - self.low, self.room / d)
 
 
-def clipped(values: Vec, high: float, room: float) -> Vec:
-    """Return the nearest vector to ``values`` (d,) with entries in [0, high] and a sum of at most ``room``."""
-    within: Vec = np.clip(values, 0, high)
-    if float(within.sum()) <= room:
-        return within
+def clipped(values: Vec, high: float, max_sum: float) -> Vec:
+    """Return the nearest vector to ``values`` (d,) with entries in [0, high] and a sum of at most ``max_sum``."""
+    box_projection: Vec = np.clip(values, 0, high)
+    if float(box_projection.sum()) <= max_sum:
+        return box_projection
     corners = np.sort(np.concatenate((values, values - high, [0]) if high < inf else (values, [0])))
     sums = np.clip(np.subtract.outer(values, corners), 0, high).sum(axis=0)
-    after = int(np.flatnonzero(sums <= room)[0])  # never the first corner, where the sum is still too large
-    low, top = corners[after - 1], corners[after]
-    by = top - (top - low) * ((room - sums[after]) / (sums[after - 1] - sums[after]))
-    nearest: Vec = np.clip(values - by, 0, high)
-    return nearest
+    index = int(np.flatnonzero(sums <= max_sum)[0])  # The sum at the first corner is too large, so this is not 0.
+    lower_corner, upper_corner = corners[index - 1], corners[index]
+    shift = upper_corner - (upper_corner - lower_corner) * ((max_sum - sums[index]) / (sums[index - 1] - sums[index]))
+    projection: Vec = np.clip(values - shift, 0, high)
+    return projection

@@ -16,12 +16,12 @@ from dmtl.core.types import Mat, Vec
 __all__ = ["Common", "NearMean", "RowNorms", "RowPeaks", "perspective"]
 
 _NEWTON = 60
-"""steps that reach a root from any start: each shortens the error by a third at least, until digits double"""
+"""Enough Newton steps for any start: each cuts the error by at least a third, until the convergence is quadratic."""
 
 
 @dataclass(frozen=True, slots=True)
 class Common(Lift):
-    """One model x for all ranks, z = x: each rank has the share g(x) / T of a penalty on it."""
+    """The lift with one model z = x for all ranks, each of which has the share g(x) / T of a penalty on that model."""
 
     penalty: Penalty | None
     ranks: int
@@ -32,11 +32,11 @@ class Common(Lift):
         return self.penalty is None
 
     def sizes(self, d: int) -> tuple[int, int]:
-        """Return (0, d)."""
+        """Return (0, d), since there is no private variable."""
         return 0, d
 
     def start(self, x0: Vec) -> Pair:
-        """Return z = x0."""
+        """Return an empty u, and z = x0."""
         return x0[:0], x0[None]
 
     def model(self, u: Vec, z: Mat) -> Vec:
@@ -45,7 +45,7 @@ class Common(Lift):
         return x
 
     def grad(self, u: Vec, z: Mat, g: Vec) -> Pair:
-        """Return the gradient of the loss, by z."""
+        """Return the gradient of the loss with respect to z."""
         return u, g[None]
 
     def prox(self, u: Vec, z: Mat, step: float) -> Pair:
@@ -55,19 +55,19 @@ class Common(Lift):
 
 @dataclass(frozen=True, slots=True)
 class NearMean(Lift):
-    """Distances from the mean: phi_t = strength / 2 |w - z|^2; the best z is the mean."""
+    """The lift of the distances from the mean: phi_t = strength / 2 |w - z|^2. The optimal z is the mean."""
 
     strength: float
 
     smooth: ClassVar[bool] = True
 
     def start(self, x0: Vec) -> Pair:
-        """Return the mean of equal models."""
+        """Return u = x0 and z = x0, which is the mean if all models are equal."""
         return x0, x0[None]
 
-    def smoothness(self, loss: float) -> float:
-        """Return the largest eigenvalue of ((L + a, -a), (-a, a)), a the strength and L that of the loss."""
-        return self.strength + loss / 2 + sqrt(loss**2 / 4 + self.strength**2)
+    def smoothness(self, loss_smoothness: float) -> float:
+        """Return the top eigenvalue of ((L + a, -a), (-a, a)), with a = ``strength`` and L = ``loss_smoothness``."""
+        return self.strength + loss_smoothness / 2 + sqrt(loss_smoothness**2 / 4 + self.strength**2)
 
     def grad(self, u: Vec, z: Mat, g: Vec) -> Pair:
         """Return the gradient of the loss and the penalty."""
@@ -75,34 +75,37 @@ class NearMean(Lift):
         return g + pull, -pull[None]
 
     def prox(self, u: Vec, z: Mat, step: float) -> Pair:
-        """Return the arguments: everything is smooth."""
+        """Return ``u`` and ``z`` unchanged, since there is no non-smooth part."""
         return u, z
 
 
 @dataclass(frozen=True, slots=True)
 class RowNorms(Lift):
-    """Joint sparsity: phi_t = strength / (2 sqrt T) sum_j (w_j^2 / z_j + z_j); the best z_j is |w^j| / sqrt T.
+    """The lift of joint sparsity: phi_t = strength / (2 sqrt T) sum_j (w_j^2 / z_j + z_j).
 
-    Ours: z is the root mean square of a row and not its length, so that it has the scale of the row's entries; at
-    sqrt T times that scale, steps for w and z would fit each other badly. Rows that are 0 in the limit reach 0 on some
-    ranks only, and approach it on the others. So a row is reported as 0 where it and its z are below the largest z
-    times the square root of the machine's precision. The iterates are not changed.
+    The optimal z_j is |w^j| / sqrt T. We make z the root mean square of a row and not its length, so that it has the
+    scale of the row's entries. At sqrt T times that scale, no step size would suit both w and z. Rows that are 0 in the
+    limit reach 0 on some ranks only, and approach it on the others. So a row is reported as 0 where it and its z are
+    below the largest z times the square root of the machine's precision. The iterates are not changed.
     """
 
     strength: Strength
     ranks: int
 
     def start(self, x0: Vec) -> Pair:
-        """Return the best z for equal models."""
+        """Return u = x0, and the z that is optimal if all models equal ``x0``."""
         return x0, np.abs(x0)[None]
 
     def column(self, u: Vec, z: Mat) -> Vec:
-        """Return u, with 0 where it and z are negligible beside the largest z."""
-        negligible = sqrt(float(np.finfo(z.dtype).eps)) * float(z[0].max(initial=0.0))
-        return np.where(np.maximum(z[0], np.abs(u)) > negligible, u, u.dtype.type(0))
+        """Return u, with 0 in the entries where both u and z are negligible beside the largest z."""
+        threshold = sqrt(float(np.finfo(z.dtype).eps)) * float(z[0].max(initial=0.0))
+        return np.where(np.maximum(z[0], np.abs(u)) > threshold, u, u.dtype.type(0))
 
     def prox(self, u: Vec, z: Mat, step: float) -> Pair:
-        """Return the map feature by feature; both are exactly 0 where w^2 <= -2 c z, c the weight."""
+        """Return the proximal map, feature by feature. Both w_j and z_j are exactly 0 below a threshold.
+
+        That is the case where u_j^2 <= c (c - 2 z_j), with c = step strength / sqrt T.
+        """
         force = step * amount(self.strength) / sqrt(self.ranks)
         if force == 0:
             return u, np.maximum(z, 0)
@@ -112,21 +115,24 @@ class RowNorms(Lift):
 
 @dataclass(frozen=True, slots=True)
 class RowPeaks(Lift):
-    """Largest entries of rows: phi_t = strength / T sum_j z_j where |w_j| <= z_j, else infinite; z_j = max_t |w_jt|."""
+    """The lift of the rows' largest entries: phi_t = strength / T sum_j z_j subject to |w_j| <= z_j.
+
+    The optimal z_j is max_t |w_jt|.
+    """
 
     strength: Strength
     ranks: int
 
     def start(self, x0: Vec) -> Pair:
-        """Return the best z for equal models."""
+        """Return u = x0, and the z that is optimal if all models equal ``x0``."""
         return x0, np.abs(x0)[None]
 
     def prox(self, u: Vec, z: Mat, step: float) -> Pair:
         """Project (w_j, z_j - step strength / T) on the cone |w_j| <= z_j."""
-        size, height = np.abs(u), z[0] - step * amount(self.strength) / self.ranks
-        half = np.maximum((size + height) / 2, 0)
-        within = size <= height
-        return np.where(within, u, np.sign(u) * half), np.where(within, height, half)[None]
+        magnitude, height = np.abs(u), z[0] - step * amount(self.strength) / self.ranks
+        midpoint = np.maximum((magnitude + height) / 2, 0)
+        is_in_cone = magnitude <= height
+        return np.where(is_in_cone, u, np.sign(u) * midpoint), np.where(is_in_cone, height, midpoint)[None]
 
 
 def perspective(a: Vec, b: Vec, force: float) -> Pair:
@@ -135,15 +141,17 @@ def perspective(a: Vec, b: Vec, force: float) -> Pair:
     force w^2 / (2 s) is the support function of force times {(p, r): r <= -p^2 / 2}. So the map subtracts the
     projection on that set, whose point (p, -p^2 / 2) solves p^3 / 2 + (1 + b / force) p = a / force, with a's sign.
     """
-    reach, slope = np.abs(a) / force, 1 + b / force
-    p = (2 * reach) ** (1 / 3) + np.sqrt(2 * np.maximum(-slope, 0))
-    for _ in range(_NEWTON):  # the cubic is convex above 0, and from above the root each step stays above it
-        turn = 1.5 * p * p + slope
-        smaller = p - np.divide(p**3 / 2 + slope * p - reach, turn, out=np.zeros_like(p), where=turn > 0)
-        smaller = np.clip(smaller, 0, p)
-        if np.array_equal(smaller, p):
+    constant_term, linear_term = np.abs(a) / force, 1 + b / force
+    p = (2 * constant_term) ** (1 / 3) + np.sqrt(2 * np.maximum(-linear_term, 0))
+    for _ in range(_NEWTON):  # The cubic is convex for p > 0, so a step from above the root stays above it.
+        derivative = 1.5 * p * p + linear_term
+        next_p = p - np.divide(
+            p**3 / 2 + linear_term * p - constant_term, derivative, out=np.zeros_like(p), where=derivative > 0
+        )
+        next_p = np.clip(next_p, 0, p)
+        if np.array_equal(next_p, p):
             break
-        p = smaller
-    out = b > -a * a / (2 * force)
-    w = np.where(out, np.sign(a) * np.maximum(np.abs(a) - force * p, 0), 0)
-    return w, np.where(out, np.maximum(b + force * p * p / 2, 0), 0)
+        p = next_p
+    is_nonzero = b > -a * a / (2 * force)
+    w = np.where(is_nonzero, np.sign(a) * np.maximum(np.abs(a) - force * p, 0), 0)
+    return w, np.where(is_nonzero, np.maximum(b + force * p * p / 2, 0), 0)

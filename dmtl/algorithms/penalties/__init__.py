@@ -26,7 +26,7 @@ COMPONENTS = {
         "tree": "tree:Tree",
     },
 }
-"""kind -> command-line name -> module:class"""
+"""The import path (module:class) of each component, by its kind and its command-line name."""
 
 if TYPE_CHECKING:
     from dmtl.algorithms.penalties.network import Fused as Fused

@@ -1,4 +1,4 @@
-"""Dual norms: the least strength at which a norm makes all models 0 is its dual norm of the gradients there."""
+"""Dual norms. The smallest strength at which a norm makes all models 0 is its dual norm of the gradients at 0."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Few tasks with many features: the sum over the tasks is the matrix of all columns itself."""
+"""A form of penalties for few tasks with many features, in which the sum over the tasks gathers all columns."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from dmtl.core.types import Mat, Vec
 __all__ = ["Gathered", "gathered"]
 
 FEW = 4
-"""columns are gathered if they are at least that many times fewer numbers than the penalty's own summary"""
+"""Columns are gathered if that shortens the messages by at least this factor, compared with the penalty's summary."""
 
 
 @dataclass(frozen=True, slots=True)
 class Gathered(Summed):
-    """A penalty whose proximal map each task takes of the whole matrix V, which the sum over the tasks puts together.
+    """A penalty whose proximal map each task applies to the whole matrix V, which the sum over the tasks assembles.
 
     A summary such as the triangle of v v' has d^2 / 2 numbers, V has T d. For 8 tasks with 20,000 features that is
     1/1250. All ranks then know V; from V V' they know it up to a rotation.
@@ -30,12 +30,12 @@ class Gathered(Summed):
 
     @property
     def copies(self) -> int:
-        """That of the penalty."""
+        """The number of parts of a model in the wrapped penalty."""
         return self.penalty.copies
 
     @property
     def on_intercepts(self) -> bool:
-        """That of the penalty."""
+        """Whether the wrapped penalty applies to intercepts too."""
         return self.penalty.on_intercepts
 
     def value(self, w: Mat) -> float:
@@ -47,25 +47,25 @@ class Gathered(Summed):
         return self.penalty.prox(v, step)
 
     def length(self, d: int) -> int:
-        """Return T D."""
+        """Return the number of entries of V, whose columns have ``d`` entries each."""
         return self.ranks * d
 
     def summary(self, v: Vec) -> Vec:
-        """Return the column in its place, with zeros in the others."""
+        """Return a flat matrix that holds ``v`` as this rank's column, and zeros elsewhere."""
         columns = np.zeros((self.ranks, len(v)), v.dtype)
         columns[self.rank] = v
         return columns.ravel()
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
-        """Return the task's column of the map."""
-        near: Vec = self.penalty.prox(self.columns(total), step)[:, self.rank]
-        return near
+        """Return the task's column of the proximal map."""
+        column: Vec = self.penalty.prox(self.columns(total), step)[:, self.rank]
+        return column
 
     def columns(self, total: Vec) -> Mat:
-        """Return V (D, T)."""
+        """Return the matrix V (D, T) from the sum ``total`` of all summaries."""
         return cast(Mat, total.reshape(self.ranks, -1).T)
 
 
 def gathered(penalty: Summed, size: int, rank: int, ranks: int) -> Summed:
-    """Return the penalty for columns of ``size`` numbers, in the form with the shorter messages."""
+    """Return the penalty, wrapped in ``Gathered`` if that gives much shorter messages for columns of this ``size``."""
     return Gathered(penalty, rank, ranks) if FEW * ranks * size <= penalty.length(size) else penalty

@@ -22,23 +22,23 @@ class Free(Penalty):
 
     penalty: Penalty
     intercepts: int
-    """number of intercepts of a task, at least 1"""
+    """The number of intercepts of a task, at least 1."""
 
     @property
     def copies(self) -> int:
-        """That of the penalty."""
+        """The number of parts of a model in the wrapped penalty."""
         return self.penalty.copies
 
     def value(self, w: Mat) -> float:
-        """Return the penalty of the other rows."""
+        """Return the penalty of W without the rows of the intercepts."""
         return self.penalty.value(w[self._rows(w)])
 
     def prox(self, v: Mat, step: float) -> Mat:
-        """Return V with the penalty's proximal map of the other rows."""
-        rows = self._rows(v)
-        near = v.copy()
-        near[rows] = self.penalty.prox(v[rows], step)
-        return near
+        """Return the proximal map of V, which leaves the rows of the intercepts unchanged."""
+        is_penalised = self._rows(v)
+        models = v.copy()
+        models[is_penalised] = self.penalty.prox(v[is_penalised], step)
+        return models
 
     def _rows(self, w: Mat | Vec) -> Mask:
         return penalised(len(w), self.copies, self.intercepts)
@@ -46,7 +46,7 @@ class Free(Penalty):
 
 @dataclass(frozen=True, slots=True)
 class FreeSummed(Free, Summed):
-    """The same for a penalty whose proximal map needs one sum over the tasks."""
+    """A penalty that leaves the intercepts free, and whose proximal map needs one sum over the tasks."""
 
     def length(self, d: int) -> int:
         """Return the length of the summary without intercepts."""
@@ -57,11 +57,11 @@ class FreeSummed(Free, Summed):
         return self._summed.summary(v[self._rows(v)])
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
-        """Return the column of the map, with the intercepts of ``v``."""
-        rows = self._rows(v)
-        near = v.copy()
-        near[rows] = self._summed.shrink(v[rows], total, step)
-        return near
+        """Return the task's column of the proximal map, with the intercepts of ``v`` unchanged."""
+        is_penalised = self._rows(v)
+        column = v.copy()
+        column[is_penalised] = self._summed.shrink(v[is_penalised], total, step)
+        return column
 
     @property
     def _summed(self) -> Summed:
@@ -69,14 +69,14 @@ class FreeSummed(Free, Summed):
 
 
 def free(penalty: Penalty, intercepts: int) -> Penalty:
-    """Return the penalty for tasks with that many intercepts, which it leaves free unless it is ``on_intercepts``."""
+    """Return a form of the penalty that ignores the last ``intercepts`` parameters, unless it is ``on_intercepts``."""
     if not intercepts or penalty.on_intercepts:
         return penalty
     return (FreeSummed if isinstance(penalty, Summed) else Free)(penalty, intercepts)
 
 
 def penalised(size: int, copies: int, intercepts: int) -> Mask:
-    """Return which of the ``size`` variables of a task are no intercepts, the last ones of each of the parts."""
-    rows = np.ones((copies, size // copies), np.bool_)
-    rows[:, size // copies - intercepts :] = False
-    return rows.ravel()
+    """Return a mask (size,) that is false for the intercepts, which are the last entries of each part of a column."""
+    is_penalised = np.ones((copies, size // copies), np.bool_)
+    is_penalised[:, size // copies - intercepts :] = False
+    return is_penalised.ravel()

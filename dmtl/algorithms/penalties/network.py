@@ -18,7 +18,7 @@ __all__ = ["Fused", "OnEdges"]
 
 _STEPS = 20_000
 _CLOSE = 1e-15
-"""duality gap of the proximal map's own problem, relative to its terms, at which it is solved"""
+"""The relative duality gap at which the inner problem of the proximal map counts as solved."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,9 +46,9 @@ class OnEdges(Penalty):
     """The network lasso's penalty on a given graph."""
 
     force: Vec
-    """(m,) strength times the edges' weights"""
+    """The strength times the weight of each edge (m,)."""
     edges: NDArray[np.int64]
-    """(m, 2)"""
+    """The two tasks of each edge (m, 2)."""
 
     on_intercepts: ClassVar[bool] = True
 
@@ -57,21 +57,24 @@ class OnEdges(Penalty):
         return float(np.sum(self.force * np.linalg.norm(self._differences(w), axis=0)))
 
     def prox(self, v: Mat, step: float) -> Mat:
-        """Return V - sum_e y_e (e_s - e_t)', y the maximiser of the dual: |y_e| <= step force_e."""
+        """Return V - sum_e y_e (e_s - e_t)', where y maximises the dual subject to |y_e| <= step force_e."""
         if not len(self.edges):
             return v
         radius = step * self.force
         y = extrapolated = np.zeros((len(v), len(self.edges)), v.dtype)
-        rate = 1 / (2 * float(np.bincount(self.edges.ravel()).max()))  # 2 max degree bounds the Laplacian's eigenvalues
+        rate = 1 / (2 * float(np.bincount(self.edges.ravel()).max()))  # Twice the top degree bounds the eigenvalues.
         t = 1.0
         for _ in range(_STEPS):
-            before, y = y, _clip_columns(extrapolated + rate * self._differences(self._primal(v, extrapolated)), radius)
-            share, t = momentum(t, float(np.sum((extrapolated - y) * (y - before))) > 0)
-            extrapolated = y + share * (y - before)
+            previous_y, y = (
+                y,
+                _clip_columns(extrapolated + rate * self._differences(self._primal(v, extrapolated)), radius),
+            )
+            extrapolation, t = momentum(t, float(np.sum((extrapolated - y) * (y - previous_y))) > 0)
+            extrapolated = y + extrapolation * (y - previous_y)
             w = self._primal(v, y)
             differences = self._differences(w)
-            primal = float(radius @ np.linalg.norm(differences, axis=0))
-            if primal - float(np.sum(y * differences)) <= _CLOSE * (primal + float(np.sum(v * v))):
+            penalty_value = float(radius @ np.linalg.norm(differences, axis=0))
+            if penalty_value - float(np.sum(y * differences)) <= _CLOSE * (penalty_value + float(np.sum(v * v))):
                 break
         return self._primal(v, y)
 
@@ -81,7 +84,7 @@ class OnEdges(Penalty):
         return differences
 
     def _primal(self, v: Mat, y: Mat) -> Mat:
-        """Return the matrix (d, T) that belongs to the edge duals ``y`` (d, m)."""
+        """Return the primal solution (d, T) that belongs to the edge duals ``y`` (d, m)."""
         w = v.copy()
         np.subtract.at(w.T, self.edges[:, 0], y.T)
         np.add.at(w.T, self.edges[:, 1], y.T)
@@ -90,5 +93,5 @@ class OnEdges(Penalty):
 
 def _clip_columns(y: Mat, radius: Vec) -> Mat:
     """Scale each column (d,) to a length of at most ``radius`` (m,)."""
-    clipped: Mat = y / np.maximum(np.linalg.norm(y, axis=0) / np.maximum(radius, 1e-300), 1.0)
-    return clipped
+    clipped_columns: Mat = y / np.maximum(np.linalg.norm(y, axis=0) / np.maximum(radius, 1e-300), 1.0)
+    return clipped_columns

@@ -36,11 +36,11 @@ class Entries(Gauge, Separable, Scaled):
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Move each entry towards 0 by step strength."""
-        near: Mat = np.sign(v) * np.maximum(np.abs(v) - step * amount(self.strength), 0)
-        return near
+        thresholded_matrix: Mat = np.sign(v) * np.maximum(np.abs(v) - step * amount(self.strength), 0)
+        return thresholded_matrix
 
     def dual(self, g: Mat) -> float:
-        """Return the largest absolute entry over the strength."""
+        """Return the largest absolute entry divided by the strength."""
         return gauge(largest_entry(g), amount(self.strength))
 
 
@@ -68,7 +68,7 @@ class Columns(Gauge, Separable, Scaled):
         return v * soft(np.linalg.norm(v, axis=0), step * amount(self.strength))
 
     def dual(self, g: Mat) -> float:
-        """Return the largest length of a column over the strength."""
+        """Return the largest length of a column divided by the strength."""
         return gauge(longest_column(g), amount(self.strength))
 
 
@@ -97,7 +97,7 @@ class Rows(Gauge, Summed, Scaled):
         return v * soft(np.linalg.norm(v, axis=1), step * amount(self.strength))[:, None]
 
     def dual(self, g: Mat) -> float:
-        """Return the largest length of a row over the strength."""
+        """Return the largest length of a row divided by the strength."""
         return gauge(longest_row(g), amount(self.strength))
 
     def length(self, d: int) -> int:
@@ -105,11 +105,11 @@ class Rows(Gauge, Summed, Scaled):
         return d
 
     def summary(self, v: Vec) -> Vec:
-        """Return the squares."""
+        """Return the squared entries of the column."""
         return v * v
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
-        """Return the column of the map, ``total`` being the squared lengths of the rows."""
+        """Return the task's column of the proximal map, given the squared lengths ``total`` of the rows."""
         return v * soft(np.sqrt(np.maximum(total, 0)), step * amount(self.strength))
 
 
@@ -134,21 +134,21 @@ class Peaks(Gauge, Scaled):
         return amount(self.strength) * float(np.abs(w).max(axis=1, initial=0.0).sum())
 
     def prox(self, v: Mat, step: float) -> Mat:
-        """Clip the entries of each row at one height, so that step strength is removed from the row in total."""
-        size = np.abs(v)
-        height: Mat = np.array([_height(row, step * amount(self.strength)) for row in size])
-        clipped: Mat = np.sign(v) * np.minimum(size, height[:, None])
-        return clipped
+        """Clip the entries of each row at one threshold, so that step strength is removed from the row in total."""
+        magnitudes = np.abs(v)
+        thresholds: Mat = np.array([_height(row, step * amount(self.strength)) for row in magnitudes])
+        clipped_matrix: Mat = np.sign(v) * np.minimum(magnitudes, thresholds[:, None])
+        return clipped_matrix
 
     def dual(self, g: Mat) -> float:
-        """Return the largest row sum of absolute values over the strength."""
+        """Return the largest row sum of absolute values divided by the strength."""
         return gauge(largest_row_sum(g), amount(self.strength))
 
 
-def soft(length: Vec, by: float) -> Vec:
-    """Return the factors (1 - by / length)_+, elementwise, that shorten vectors of these lengths by ``by``."""
-    is_long = length > by  # Indexing by it would divide a batch of nodes.
-    factors: Vec = np.where(is_long, 1 - by / np.where(is_long, length, 1), 0).astype(length.dtype)
+def soft(length: Vec, threshold: float) -> Vec:
+    """Return the soft-thresholding factors (1 - threshold / length)_+, elementwise, for vectors of these lengths."""
+    is_long = length > threshold  # Indexing by it would split a batch of nodes.
+    factors: Vec = np.where(is_long, 1 - threshold / np.where(is_long, length, 1), 0).astype(length.dtype)
     return factors
 
 
@@ -159,11 +159,14 @@ def gauge(norm: float, strength: float) -> float:
     return norm / strength if strength > 0 else float("inf")
 
 
-def _height(size: Vec, by: float) -> float:
-    """Return the height at which clipping ``size`` (T,) >= 0 removes ``by`` in total; 0 where the sum is smaller."""
-    if by <= 0:
-        return float(size.max(initial=0.0))
-    down = np.sort(size)[::-1]
-    heights = (np.cumsum(down) - by) / np.arange(1, len(down) + 1)
-    cut = int(max(np.flatnonzero(down > heights), default=0))  # none where rounding hides ``by``
-    return max(float(heights[cut]), 0.0) if len(down) else 0.0
+def _height(magnitudes: Vec, excess: float) -> float:
+    """Return the threshold at which clipping ``magnitudes`` (T,) >= 0 removes ``excess`` in total.
+
+    The threshold is 0 if the sum of the magnitudes is smaller than ``excess``.
+    """
+    if excess <= 0:
+        return float(magnitudes.max(initial=0.0))
+    sorted_magnitudes = np.sort(magnitudes)[::-1]
+    thresholds = (np.cumsum(sorted_magnitudes) - excess) / np.arange(1, len(sorted_magnitudes) + 1)
+    cut = int(max(np.flatnonzero(sorted_magnitudes > thresholds), default=0))  # Rounding may leave no match.
+    return max(float(thresholds[cut]), 0.0) if len(sorted_magnitudes) else 0.0

@@ -1,6 +1,6 @@
 """The base class of penalties, and the structure that a penalty may offer beyond a proximal map.
 
-A method that needs such a structure asks for the class: ``Summed`` for a proximal map that each task computes from one
+A method that needs such a structure tests for the class: ``Summed`` for a proximal map that each task computes from one
 sum, ``Gauge`` for a dual norm, and so on. A penalty inherits from every class whose members it has.
 """
 
@@ -25,21 +25,21 @@ class Penalty(Component, ABC):
 
     @default
     def copies(self) -> int:
-        """Number of parts of a model: 1, or 2 for the sum of an upper and a lower part."""
+        """The number of parts of a model: 1, or 2 for the sum of an upper and a lower part."""
         return 1
 
     @default
     def on_intercepts(self) -> bool:
-        """Whether it is for the tasks' intercepts too; else methods apply it to W without their rows."""
+        """Whether the penalty covers the tasks' intercepts. If not, methods apply it to W without their rows."""
         return False
 
     @abstractmethod
     def value(self, w: Mat) -> float:
-        """g(W); infinite outside its domain."""
+        """Return g(W), which is infinite outside the domain of g."""
 
     @abstractmethod
     def prox(self, v: Mat, step: float) -> Mat:
-        """argmin_W step g(W) + |W - V|_F^2 / 2, (D, T), for ``step`` > 0."""
+        """Return the proximal map argmin_W step g(W) + |W - V|_F^2 / 2 (D, T), for ``step`` > 0."""
 
 
 class Gauge(Penalty):
@@ -49,7 +49,7 @@ class Gauge(Penalty):
 
     @abstractmethod
     def dual(self, g: Mat) -> float:
-        """The smallest c with <G, W> <= c g(W) for all W: the dual norm of G over the strength."""
+        """Return the smallest c with <G, W> <= c g(W) for all W: the dual norm of G divided by the strength."""
 
 
 class Summed(Penalty):
@@ -62,24 +62,24 @@ class Summed(Penalty):
 
     @abstractmethod
     def length(self, d: int) -> int:
-        """Length of the summary of a column of d numbers."""
+        """Return the length of the summary of a column of ``d`` numbers."""
 
     @abstractmethod
     def summary(self, v: Vec) -> Vec:
-        """(length,) a task's term of the sum."""
+        """Return a task's term (length,) of the sum over all tasks, given its column ``v``."""
 
     @abstractmethod
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
-        """(D,) a task's column of the proximal map."""
+        """Return a task's column (D,) of the proximal map, given the sum ``total`` of all summaries."""
 
 
 class Separable(Summed):
-    """A sum of penalties of single columns: a task needs nothing of the others."""
+    """A sum of penalties of single columns, so that a task needs no information from the others."""
 
     __slots__ = ()
 
     def length(self, d: int) -> int:
-        """Return 0."""
+        """Return 0, since the summary is empty."""
         return 0
 
     def summary(self, v: Vec) -> Vec:
@@ -99,17 +99,17 @@ class Split(Penalty):
     @property
     @abstractmethod
     def private(self) -> tuple[int, Gauge]:
-        """The place of that part, 0 the upper and 1 the lower one, and its penalty."""
+        """The index of the part that couples no tasks (0 for the upper, 1 for the lower), and its penalty."""
 
 
 class Placed(Penalty):
-    """A penalty that treats tasks differently: each needs its own number."""
+    """A penalty that treats tasks differently, so that it must know the rank of the task for which it is evaluated."""
 
     __slots__ = ()
 
     @abstractmethod
     def placed(self, rank: int) -> Penalty:
-        """The penalty for the task of that rank."""
+        """Return the penalty for the task of ``rank``."""
 
 
 class Linked(Component, ABC):
@@ -119,14 +119,14 @@ class Linked(Component, ABC):
 
     @abstractmethod
     def linked(self, info: GraphInfo) -> Penalty:
-        """The penalty on that graph."""
+        """Return the penalty on the given graph."""
 
 
 def parts_of(w: Mat, copies: int) -> tuple[Mat, ...]:
-    """Return the upper and the lower part of W (D, T) or of a column (D,); W alone for one copy."""
+    """Return the upper and the lower part of W (D, T) or of a column (D,), or W alone if ``copies`` is 1."""
     return (w,) if copies == 1 else (w[: len(w) // 2], w[len(w) // 2 :])
 
 
 def columns(w: Mat, copies: int) -> Mat:
-    """Return the models (d, T) of W (D, T): the sum of its parts."""
+    """Return the models (d, T) of W (D, T), which are the sum of its ``copies`` parts."""
     return w if copies == 1 else w[: len(w) // 2] + w[len(w) // 2 :]

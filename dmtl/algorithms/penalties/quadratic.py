@@ -23,7 +23,7 @@ class Mean(Summed):
     """
 
     strength: float = 1.0
-    """weight, a number of at least 0: none makes the distances 0"""
+    """weight, a number of at least 0: no value makes the distances 0"""
 
     def __post_init__(self) -> None:
         check_weight("mean", self.strength)
@@ -41,11 +41,11 @@ class Mean(Summed):
         return d + 1
 
     def summary(self, v: Vec) -> Vec:
-        """Return the model and 1."""
+        """Return the model followed by a 1, which counts the tasks."""
         return np.append(v, v.dtype.type(1))
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
-        """Return the column of the map."""
+        """Return the task's column of the proximal map."""
         return self._near(v, total[:-1] / total[-1], step)
 
     def _near(self, v: Mat, mean: Mat, step: float) -> Mat:
@@ -62,7 +62,7 @@ class Laplacian(Linked):
     """
 
     strength: float = 1.0
-    """weight, a number of at least 0: none makes the distances 0"""
+    """weight, a number of at least 0: no value makes the distances 0"""
 
     def __post_init__(self) -> None:
         check_weight("laplacian", self.strength)
@@ -79,9 +79,9 @@ class OnGraph(Penalty):
 
     strength: float
     values: Vec
-    """(T,) eigenvalues of the graph's Laplacian"""
+    """The eigenvalues (T,) of the graph's Laplacian."""
     vectors: Mat
-    """(T, T) its eigenvectors"""
+    """The eigenvectors (T, T) of the graph's Laplacian."""
 
     on_intercepts: ClassVar[bool] = True
 
@@ -91,5 +91,5 @@ class OnGraph(Penalty):
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Return V (I + step strength L)^-1."""
-        near: Mat = (v @ self.vectors / (1 + step * self.strength * self.values)) @ self.vectors.T
-        return near
+        models: Mat = (v @ self.vectors / (1 + step * self.strength * self.values)) @ self.vectors.T
+        return models

@@ -34,13 +34,13 @@ class Spectral(Summed):
 
     @abstractmethod
     def factors(self, sigma: Vec, step: float) -> Vec:
-        """(r,) the factors for the singular values ``sigma`` (r,), in falling order."""
+        """Return the shrinkage factors (r,) for the singular values ``sigma`` (r,), which are in descending order."""
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Shrink the singular values and keep the singular vectors."""
-        u, sigma, right = np.linalg.svd(v, full_matrices=False)
-        near: Mat = (u * (sigma * self.factors(sigma, step))) @ right
-        return near
+        u, sigma, vt = np.linalg.svd(v, full_matrices=False)
+        models: Mat = (u * (sigma * self.factors(sigma, step))) @ vt
+        return models
 
     def length(self, d: int) -> int:
         """Return d (d + 1) / 2, because V V' is symmetric."""
@@ -51,11 +51,11 @@ class Spectral(Summed):
         return triangle(np.outer(v, v))
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
-        """Return the column of the map, ``total`` being the upper triangle of V V'."""
+        """Return the task's column of the proximal map, given the upper triangle ``total`` of V V'."""
         values, vectors = np.linalg.eigh(square(total))
         sigma = np.sqrt(np.maximum(values[::-1], 0))
-        falling = vectors[:, ::-1]
-        column: Vec = falling @ (self.factors(sigma, step) * (falling.T @ v))
+        sorted_vectors = vectors[:, ::-1]
+        column: Vec = sorted_vectors @ (self.factors(sigma, step) * (sorted_vectors.T @ v))
         return column
 
 
@@ -79,7 +79,7 @@ class LowRank(Spectral, Gauge, Scaled):
         return amount(self.strength) * float(np.linalg.svd(w, compute_uv=False).sum())
 
     def dual(self, g: Mat) -> float:
-        """Return the largest singular value over the strength."""
+        """Return the largest singular value divided by the strength."""
         return gauge(largest_singular_value(g), amount(self.strength))
 
     def factors(self, sigma: Vec, step: float) -> Vec:
@@ -96,7 +96,7 @@ class SquaredNuclear(Spectral):
     """
 
     strength: float = 0.1
-    """weight, a number of at least 0: none makes W 0"""
+    """weight, a number of at least 0: no value makes W 0"""
 
     def __post_init__(self) -> None:
         check_weight("squared-nuclear", self.strength)
@@ -106,14 +106,14 @@ class SquaredNuclear(Spectral):
         return self.strength / 2 * float(np.linalg.svd(w, compute_uv=False).sum()) ** 2
 
     def factors(self, sigma: Vec, step: float) -> Vec:
-        """Return (1 - by / sigma)_+ with by = h sum_{i <= k} sigma_i / (1 + k h), h = step strength.
+        """Return (1 - tau / sigma)_+ with tau = h sum_{i <= k} sigma_i / (1 + k h), h = step strength.
 
-        k is the largest number for which sigma_k > by.
+        k is the largest number for which sigma_k > tau.
         """
         h = step * self.strength
-        by = h * np.cumsum(sigma) / (1 + h * np.arange(1, len(sigma) + 1))
-        above = np.flatnonzero(sigma > by)
-        return soft(sigma, number(by[above[-1]])) if len(above) else np.zeros_like(sigma)
+        thresholds = h * np.cumsum(sigma) / (1 + h * np.arange(1, len(sigma) + 1))
+        active_indices = np.flatnonzero(sigma > thresholds)
+        return soft(sigma, number(thresholds[active_indices[-1]])) if len(active_indices) else np.zeros_like(sigma)
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +125,7 @@ class Relationship(Spectral):
     """
 
     strength: float = 0.1
-    """weight of the relations, a number of at least 0: none makes W 0"""
+    """weight of the relations, a number of at least 0: no value makes W 0"""
     ridge: float = 0.0
     """weight of the ridge, at least 0"""
 
@@ -142,8 +142,8 @@ class Relationship(Spectral):
 
         The squared norm sees singular values that the ridge has shrunk, and a step that is smaller by the same factor.
         """
-        share = 1 / (1 + step * self.ridge)
-        return share * SquaredNuclear(self.strength).factors(share * sigma, share * step)
+        ridge_factor = 1 / (1 + step * self.ridge)
+        return ridge_factor * SquaredNuclear(self.strength).factors(ridge_factor * sigma, ridge_factor * step)
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,7 +164,7 @@ class Clustered(Spectral):
     k: int
     """clusters, or shared directions, at least 1"""
     strength: float = 0.1
-    """weight, a number of at least 0: none makes W 0"""
+    """weight, a number of at least 0: no value makes W 0"""
     eta: float = 0.1
     """ratio of the costs within and between clusters, above 0"""
 
@@ -178,7 +178,7 @@ class Clustered(Spectral):
 
     @property
     def cost(self) -> float:
-        """c."""
+        """The factor c = strength eta (1 + eta) of the penalty."""
         return self.strength * self.eta * (1 + self.eta)
 
     def value(self, w: Mat) -> float:
@@ -193,32 +193,32 @@ class Clustered(Spectral):
     def factors(self, sigma: Vec, step: float) -> Vec:
         """Return (eta + m) / (eta + m + 2 c step), from the minimum over W and M together."""
         h = 2 * self.cost * step
-        bed = self.eta + self.members(sigma, h)
-        shares: Vec = bed / (bed + h)
-        return shares
+        shifted_eigenvalues = self.eta + self.members(sigma, h)
+        shrinkage: Vec = shifted_eigenvalues / (shifted_eigenvalues + h)
+        return shrinkage
 
 
-def _members(sigma: Vec, base: float, k: float) -> Vec:
+def _members(sigma: Vec, offset: float, k: float) -> Vec:
     """Return m_i = (nu sigma_i - base) clipped to [0, 1] with sum k, exactly.
 
     Where fewer than k of ``sigma`` (r,) are nonzero, their m_i are 1. The sum is piecewise linear in nu, with corners
     where an m_i leaves 0 or reaches 1.
     """
-    positive = sigma > sigma.max(initial=0.0) * len(sigma) * float(np.finfo(sigma.dtype).eps)
-    if k >= positive.sum():
-        return np.where(positive, sigma.dtype.type(1), sigma.dtype.type(0))
-    size = sigma[positive]
+    is_positive = sigma > sigma.max(initial=0.0) * len(sigma) * float(np.finfo(sigma.dtype).eps)
+    if k >= is_positive.sum():
+        return np.where(is_positive, sigma.dtype.type(1), sigma.dtype.type(0))
+    positive_sigma = sigma[is_positive]
 
-    def clipped(nu: Any) -> Mat:
-        m: Mat = np.clip(np.multiply.outer(nu, size) - base, 0, 1)
+    def compute_memberships(nu: Any) -> Mat:
+        m: Mat = np.clip(np.multiply.outer(nu, positive_sigma) - offset, 0, 1)
         return m
 
-    corners = np.sort(np.concatenate((base / size, (1 + base) / size)))
-    sums = clipped(corners).sum(axis=1)
-    above = min(int(np.searchsorted(sums, k)), len(corners) - 1)
-    low, high = max(above - 1, 0), above
+    corners = np.sort(np.concatenate((offset / positive_sigma, (1 + offset) / positive_sigma)))
+    sums = compute_memberships(corners).sum(axis=1)
+    corner_index = min(int(np.searchsorted(sums, k)), len(corners) - 1)
+    low, high = max(corner_index - 1, 0), corner_index
     span = sums[high] - sums[low]
     nu = corners[low] + (corners[high] - corners[low]) * ((k - sums[low]) / span if span > 0 else 0.0)
-    members = np.zeros_like(sigma)
-    members[positive] = clipped(nu)
-    return members
+    memberships = np.zeros_like(sigma)
+    memberships[is_positive] = compute_memberships(nu)
+    return memberships

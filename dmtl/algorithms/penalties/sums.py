@@ -41,13 +41,13 @@ class Parted(Penalty):
 
     def value(self, w: Mat) -> float:
         """Return the penalty of W (2 d, T)."""
-        upper, lower = np.split(w, 2)
-        return self.parts[0].value(upper) + self.parts[1].value(lower)
+        upper_part, lower_part = np.split(w, 2)
+        return self.parts[0].value(upper_part) + self.parts[1].value(lower_part)
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Return the proximal maps of both parts."""
-        upper, lower = np.split(v, 2)
-        return np.concatenate((self.parts[0].prox(upper, step), self.parts[1].prox(lower, step)))
+        upper_part, lower_part = np.split(v, 2)
+        return np.concatenate((self.parts[0].prox(upper_part, step), self.parts[1].prox(lower_part, step)))
 
 
 class Shared(Parted, Summed, Split):
@@ -62,7 +62,7 @@ class Shared(Parted, Summed, Split):
 
     @property
     def private(self) -> tuple[int, Gauge]:
-        """The lower part."""
+        """The index and the penalty of the lower part, which couples no tasks."""
         return 1, self.parts[1]
 
     def length(self, d: int) -> int:
@@ -74,9 +74,11 @@ class Shared(Parted, Summed, Split):
         return self.parts[0].summary(v[: len(v) // 2])
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
-        """Return the column (2 d,) of the map."""
-        upper, lower = np.split(v, 2)
-        return np.concatenate((self.parts[0].shrink(upper, total, step), self.parts[1].shrink(lower, total[:0], step)))
+        """Return the task's column (2 d,) of the proximal map."""
+        upper_part, lower_part = np.split(v, 2)
+        return np.concatenate(
+            (self.parts[0].shrink(upper_part, total, step), self.parts[1].shrink(lower_part, total[:0], step))
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,21 +176,21 @@ class SparseLowRank(Summed, Split, Scaled):
 
     @property
     def private(self) -> tuple[int, Gauge]:
-        """The upper part."""
+        """The index and the penalty of the upper part, which couples no tasks."""
         return 0, Entries(self.sparse)
 
     def value(self, w: Mat) -> float:
         """Return the penalty of W (2 d, T); infinite where Q leaves its ball by more than rounding."""
-        upper, lower = np.split(w, 2)
-        inside = np.linalg.svd(lower, compute_uv=False).sum() <= self.radius * (1 + 1e-9)
-        return Entries(self.sparse).value(upper) if inside else float("inf")
+        upper_part, lower_part = np.split(w, 2)
+        is_in_ball = np.linalg.svd(lower_part, compute_uv=False).sum() <= self.radius * (1 + 1e-9)
+        return Entries(self.sparse).value(upper_part) if is_in_ball else float("inf")
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Apply soft thresholding to P, and project the singular values of Q on the l1 ball."""
-        upper, lower = np.split(v, 2)
-        u, sigma, right = np.linalg.svd(lower, full_matrices=False)
-        near = sigma * soft(sigma, self._threshold(sigma))
-        return np.concatenate((Entries(self.sparse).prox(upper, step), (u * near) @ right))
+        upper_part, lower_part = np.split(v, 2)
+        u, sigma, vt = np.linalg.svd(lower_part, full_matrices=False)
+        shrunk_sigma = sigma * soft(sigma, self._threshold(sigma))
+        return np.concatenate((Entries(self.sparse).prox(upper_part, step), (u * shrunk_sigma) @ vt))
 
     def length(self, d: int) -> int:
         """Return the length of the trace norm's summary of Q."""
@@ -199,15 +201,15 @@ class SparseLowRank(Summed, Split, Scaled):
         return LowRank().summary(v[len(v) // 2 :])
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
-        """Return the column (2 d,) of the map; the projection is the trace norm's map at the right threshold."""
+        """Return the task's column (2 d,) of the proximal map. Q is projected by thresholding its singular values."""
         half = len(v) // 2
         sigma = np.sqrt(np.maximum(np.linalg.eigvalsh(square(total))[::-1], 0))
-        lower = LowRank(self._threshold(sigma)).shrink(v[half:], total, 1.0)
-        return np.concatenate((Entries(self.sparse).prox(v[:half], step), lower))
+        lower_part = LowRank(self._threshold(sigma)).shrink(v[half:], total, 1.0)
+        return np.concatenate((Entries(self.sparse).prox(v[:half], step), lower_part))
 
     def _threshold(self, sigma: Vec) -> float:
-        """Return by how much to lower ``sigma`` (r,), in falling order, for a sum of at most the radius."""
+        """Return the soft threshold that brings the sum of the descending ``sigma`` (r,) down to at most the radius."""
         if sigma.sum() <= self.radius:
             return 0.0
-        by = (np.cumsum(sigma) - self.radius) / np.arange(1, len(sigma) + 1)
-        return float(by[max(np.flatnonzero(sigma > by), default=0)])  # none where rounding hides the radius
+        thresholds = (np.cumsum(sigma) - self.radius) / np.arange(1, len(sigma) + 1)
+        return float(thresholds[max(np.flatnonzero(sigma > thresholds), default=0)])  # Rounding may leave no match.

@@ -18,27 +18,27 @@ def length(d: int) -> int:
     return d * (d + 1) // 2
 
 
-def order(upper: Vec) -> int:
-    """Return d for a triangle."""
-    return (isqrt(8 * len(upper) + 1) - 1) // 2
+def order(upper_triangle: Vec) -> int:
+    """Return the size d of the matrix (d, d) to which an upper triangle belongs."""
+    return (isqrt(8 * len(upper_triangle) + 1) - 1) // 2
 
 
 def triangle(matrix: Mat) -> Vec:
     """Return the upper triangle of a matrix (d, d)."""
-    upper: Vec = matrix.reshape(-1)[_index_triangle(len(matrix))[0]]
-    return upper
+    upper_triangle: Vec = matrix.reshape(-1)[_index_triangle(len(matrix))[0]]
+    return upper_triangle
 
 
-def square(upper: Vec) -> Mat:
-    """Return the symmetric matrix (d, d) with that upper triangle."""
-    matrix: Mat = upper[_index_triangle(order(upper))[1]]
+def square(upper_triangle: Vec) -> Mat:
+    """Return the symmetric matrix (d, d) with the given upper triangle."""
+    matrix: Mat = upper_triangle[_index_triangle(order(upper_triangle))[1]]
     return matrix
 
 
 @lru_cache(4)
 def _index_triangle(d: int) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
-    """Return the place in the flat matrix of each entry of the triangle, and (d, d) the other way round."""
+    """Return the flat matrix index of each triangle entry, and the triangle index (d, d) of each matrix entry."""
     rows, columns = np.triu_indices(d)
-    back = np.empty((d, d), np.intp)
-    back[rows, columns] = back[columns, rows] = np.arange(len(rows))
-    return rows * d + columns, back
+    triangle_indices = np.empty((d, d), np.intp)
+    triangle_indices[rows, columns] = triangle_indices[columns, rows] = np.arange(len(rows))
+    return rows * d + columns, triangle_indices

@@ -27,7 +27,7 @@ class Tree(Linked):
     0-3|4-7/0-1|2-3|4-7. A task in no group of a level is a group by itself there.
 
     Its proximal map is V K (K + step I)^-1. Two tasks of the same finest groups have the same row in K (K + step I)^-1
-    except on the diagonal, so a task needs of the others only the sum of each finest group.
+    except on the diagonal, so a task needs from the others only the sum of each finest group.
     Evgeniou, Micchelli and Pontil, JMLR 6, 2005 (kernels of tasks); Widmer, Leiva, Altun and Ratsch, "Leveraging
     sequence classification by taxonomy-based multitask learning", RECOMB 2010.
     """
@@ -49,18 +49,20 @@ class Tree(Linked):
         parse_groups(self.groups)
 
     def linked(self, info: GraphInfo) -> Rooted:
-        """Return the penalty for that many tasks; raise ConfigError for a group with a rank beyond them."""
-        levels, tasks = parse_groups(self.groups), info.ranks
-        last = max((task for level in levels for group in level for task in group), default=0)
-        if last >= tasks:
-            raise ConfigError(f"'tree' has a group with rank {last}; there are {tasks} ranks, 0 .. {tasks - 1}.")
-        relation = np.eye(tasks) / self.own + np.ones((tasks, tasks)) / self.common
-        finest = np.zeros(tasks, np.int64)
+        """Return the penalty for the graph's tasks. Raise ConfigError if a group names a rank that does not exist."""
+        levels, task_count = parse_groups(self.groups), info.ranks
+        max_rank = max((task for level in levels for group in level for task in group), default=0)
+        if max_rank >= task_count:
+            raise ConfigError(
+                f"'tree' has a group with rank {max_rank}; there are {task_count} ranks, 0 .. {task_count - 1}."
+            )
+        relation = np.eye(task_count) / self.own + np.ones((task_count, task_count)) / self.common
+        finest_groups = np.zeros(task_count, np.int64)
         for level in levels:
-            member = _members(level, tasks)
-            relation += np.equal.outer(member, member) / self.group
-            finest = np.unique(np.stack((finest, member)), axis=1, return_inverse=True)[1].ravel()
-        return Rooted(relation, finest)
+            group_labels = _members(level, task_count)
+            relation += np.equal.outer(group_labels, group_labels) / self.group
+            finest_groups = np.unique(np.stack((finest_groups, group_labels)), axis=1, return_inverse=True)[1].ravel()
+        return Rooted(relation, finest_groups)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -68,14 +70,14 @@ class Rooted(Summed, Placed):
     """The penalty of a hierarchy for a known number of tasks."""
 
     relation: Mat
-    """(T, T) K"""
+    """The task kernel K (T, T)."""
     finest: NDArray[np.int64]
-    """(T,) the finest group of each task, numbered from 0"""
+    """The finest group of each task (T,), numbered from 0."""
     rank: int = -1
-    """the task for which ``summary`` and ``shrink`` are; -1: none"""
+    """The task for which ``summary`` and ``shrink`` are computed, or -1 if none is set."""
 
     def placed(self, rank: int) -> Rooted:
-        """Return the penalty for the task of that rank."""
+        """Return the penalty for the task of ``rank``."""
         return replace(self, rank=rank)
 
     def value(self, w: Mat) -> float:
@@ -84,65 +86,70 @@ class Rooted(Summed, Placed):
 
     def prox(self, v: Mat, step: float) -> Mat:
         """Return V K (K + step I)^-1."""
-        near: Mat = v @ self._map(step)
-        return near.astype(v.dtype, copy=False)
+        models: Mat = v @ self._map(step)
+        return models.astype(v.dtype, copy=False)
 
     def length(self, d: int) -> int:
         """Return the length of one sum for each of the finest groups."""
         return d * (int(self.finest.max()) + 1)
 
     def summary(self, v: Vec) -> Vec:
-        """Return the column in the place of its group, with zeros in the others."""
+        """Return one block per finest group, with ``v`` in the block of this task's group and zeros in the others."""
         sums = np.zeros((int(self.finest.max()) + 1, len(v)), v.dtype)
         sums[self.finest[self.rank]] = v
         return sums.ravel()
 
     def shrink(self, v: Vec, total: Vec, step: float) -> Vec:
-        """Return the column of the map from the sums of all groups."""
-        row, groups = self._map(step)[self.rank], int(self.finest.max()) + 1
-        others = np.zeros(groups, v.dtype)  # the common entry of each group's tasks other than this one
-        for group in range(groups):
+        """Return the task's column of the proximal map, from the sums of all groups."""
+        row, group_count = self._map(step)[self.rank], int(self.finest.max()) + 1
+        group_weights = np.zeros(group_count, v.dtype)  # All other tasks of a group have the same entry in the row.
+        for group in range(group_count):
             members = np.flatnonzero(self.finest == group)
-            there = members[members != self.rank]
-            others[group] = row[there[0]] if len(there) else 0.0
-        mine = self.finest[self.rank]
-        column: Vec = others @ total.reshape(groups, -1) + (row[self.rank] - others[mine]) * v
+            other_members = members[members != self.rank]
+            group_weights[group] = row[other_members[0]] if len(other_members) else 0.0
+        local_group = self.finest[self.rank]
+        column: Vec = group_weights @ total.reshape(group_count, -1) + (row[self.rank] - group_weights[local_group]) * v
         return column.astype(v.dtype, copy=False)
 
     def _map(self, step: float) -> Mat:
         """Return K (K + step I)^-1, (T, T) and symmetric."""
-        whole: Mat = np.linalg.solve(self.relation + step * np.eye(len(self.relation)), self.relation)
-        return whole
+        matrix: Mat = np.linalg.solve(self.relation + step * np.eye(len(self.relation)), self.relation)
+        return matrix
 
 
 def parse_groups(text: str) -> list[list[list[int]]]:
-    """Return levels of groups of ranks; raise ConfigError for other text, or groups that cross."""
+    """Parse ``text`` into levels of groups of ranks. Raise ConfigError if it is malformed or if groups cross."""
     levels = [[_ranks(group, text) for group in level.split("|")] for level in text.split("/")] if text else []
     for index, level in enumerate(levels):
         ranks = [rank for group in level for rank in group]
         if len(ranks) != len(set(ranks)):
             raise ConfigError(f"groups {text!r} has a rank twice on a level. Put each in one group.")
-        for wider in levels[:index]:
+        for coarser_level in levels[:index]:
             for group in level:
-                if any(set(group) & set(other) and not set(group) <= set(other) for other in wider):
+                if any(
+                    set(group) & set(coarser_group) and not set(group) <= set(coarser_group)
+                    for coarser_group in coarser_level
+                ):
                     raise ConfigError(f"groups {text!r} cross: a group lies within one of each level before. Split it.")
     return levels
 
 
-def _ranks(text: str, whole: str) -> list[int]:
+def _ranks(text: str, full_text: str) -> list[int]:
     """Return the ranks of text such as 0-3 or 1,4,6-7."""
     ranks = list[int]()
     for part in text.split(","):
         first, dash, last = part.strip().partition("-")
         if not (first.isdigit() and (last.isdigit() if dash else True)) or (dash and int(last) < int(first)):
-            raise ConfigError(f"groups {whole!r}: {text!r} names no ranks. Write groups such as 0-3|4-7/0-1|2-3|4-7.")
+            raise ConfigError(
+                f"groups {full_text!r}: {text!r} names no ranks. Write groups such as 0-3|4-7/0-1|2-3|4-7."
+            )
         ranks += range(int(first), int(last if dash else first) + 1)
     return ranks
 
 
-def _members(level: list[list[int]], tasks: int) -> NDArray[np.int64]:
+def _members(level: list[list[int]], task_count: int) -> NDArray[np.int64]:
     """Return the number of each task's group on a level, (T,); a task in no group has a number of its own."""
-    member = np.arange(len(level), len(level) + tasks)
+    group_labels = np.arange(len(level), len(level) + task_count)
     for number, group in enumerate(level):
-        member[group] = number
-    return member
+        group_labels[group] = number
+    return group_labels

@@ -36,8 +36,7 @@ class State(NamedTuple):
     """The last accepted mean (p,), at which the objective had fallen. ``kept_value`` is this rank's term there."""
     kept_value: float
     mean: Averaging
-    """The average of the system's upper triangle, its right-hand side, and the objective's rise from ``kept`` to ``z``.
-    """
+    """The average of the system's triangle, its right-hand side, and the objective's rise from ``kept`` to ``z``."""
     missed: Vec
     """A flag (1,) that is 1 if a message on which this average depends was missing, and 0 otherwise."""
     steps: int
@@ -97,7 +96,10 @@ class Eliminated(Accelerated[Any]):
         return state.steps if isinstance(state, State) else None
 
     def trial(self, task: Task, warm: bool) -> int:
-        """Return the rounds of one step, or of three for a cold start with a non-quadratic loss; 0 in the lifted form."""
+        """Return the rounds of a tuning trial: one step, or three for a cold start with a non-quadratic loss.
+
+        The result is 0 for a task that uses the lifted form.
+        """
         is_quadratic = isinstance(task, Proximable) and task.direct_prox
         return self._suits(task) * max(len(self.lifted.info.roots), 1) * (1 if warm or is_quadratic else 3)
 

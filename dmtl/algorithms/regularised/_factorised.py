@@ -62,10 +62,9 @@ class Factorised(Algorithm[State]):
     strength: Strength
     """The weight of the trace norm, at least 0."""
     rank: int = 5
-    """columns of U"""
+    """The number of columns of U."""
     step_size: Schedule | None = None
-    """The step size mu. The default is 1 / (4 L max(1, |v_t|^2)), with the Lipschitz constant L of the task's gradient.
-    """
+    """The step size mu. The default is 1 / (4 L max(1, |v_t|^2)), where L is the task's Lipschitz constant."""
 
     needs: ClassVar[Needs] = Needs.FRESH | Needs.UNDIRECTED | Needs.DOUBLY_STOCHASTIC | Needs.SMOOTH | Needs.CURVED
     consensus: ClassVar[bool] = True
@@ -81,7 +80,7 @@ class Factorised(Algorithm[State]):
         return self._adapt(x, basis, v, g, g, task, view.round)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
-        """Send the adapted factor and the tracker, column by column."""
+        """Send the factor after its gradient step, and the tracker, column by column."""
         return (*state.ahead.T, *state.y.T)
 
     @property

@@ -112,7 +112,7 @@ def _minimiser(h: Mat, c: Vec, strength: float, start: Vec, zero_index: int | No
 
 
 def _step(h: Mat, slope: Vec, tolerance: float) -> tuple[float, Vec]:
-    """Return the length and direction of the step to a quadratic's minimum. If it is unbounded, the length is infinite."""
+    """Return the length and direction of the step to a quadratic's minimum. Without one, the length is infinite."""
     curvature, axes = np.linalg.eigh(h)
     components = slope @ axes
     is_flat = curvature <= FLAT * curvature[-1]

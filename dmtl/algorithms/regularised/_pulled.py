@@ -20,8 +20,7 @@ __all__ = ["has_hessian", "is_solvable", "minimise_pulled_loss", "pulled_hessian
 LARGEST = 300
 """The largest number of parameters for which a task's Hessian is formed and solved."""
 _SOLVED = 1e-4
-"""The fraction of the initial gradient that may remain. Callers start from their last solution, so the error vanishes.
-"""
+"""The fraction of the initial gradient that may remain. Callers use warm starts, so the error vanishes."""
 _FLAT = 1e-13
 """The fraction by which each diagonal entry of a Hessian is increased, because a loss without a ridge may be flat."""
 _TINY = 1e-100

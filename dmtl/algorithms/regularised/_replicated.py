@@ -73,7 +73,7 @@ class Replicated(Certified[State]):
 
     @property
     def recovery(self) -> Recovery:
-        """The reaction to a lost rank. A run with groups stops, since groups name ranks and survivors are renumbered."""
+        """The reaction to a lost rank. A run with groups of ranks stops, because survivors are renumbered."""
         has_groups = isinstance(self.penalty, Rooted) and self.penalty.finest.any()
         return Recovery.STOPS if has_groups else Recovery.RESTARTS
 
@@ -178,20 +178,20 @@ class Replicated(Certified[State]):
         return self._free(penalty, task, view.rank)
 
     def _free(self, penalty: Penalty, task: Task, rank: int) -> Summed:
-        """Return the penalty that leaves intercepts free, in the form with the shorter messages: summaries or columns."""
+        """Return the penalty with free intercepts, in the form with the shorter messages: summaries or columns."""
         size = penalty.copies * (task.dim - (0 if penalty.on_intercepts else task.intercepts))
         return cast(Summed, free(gathered(cast(Summed, penalty), size, rank, self.info.ranks), task.intercepts))
 
 
-def make_replicated(method_name: str, penalty: Penalty | Linked, info: GraphInfo, fast: bool = True) -> Replicated:
+def make_replicated(name: str, penalty: Penalty | Linked, info: GraphInfo, fast: bool = True) -> Replicated:
     """Return the replicated method for a penalty.
 
-    Raise ConfigError for the method ``method_name`` if the proximal map needs more than one sum over the tasks.
+    Raise ConfigError for the method ``name`` if the proximal map needs more than one sum over the tasks.
     """
     graph_penalty = penalty.linked(info) if isinstance(penalty, Linked) else penalty
     if not isinstance(graph_penalty, Summed):
         raise ConfigError(
-            f"{method_name!r} cannot use the penalty {type(penalty).__name__}: its proximal map needs more than one sum over "
+            f"{name!r} cannot use the penalty {type(penalty).__name__}: its proximal map needs more than one sum over "
             f"the tasks. Use l21, nuclear, mtrl, clustered, mean or robust, or the method 'nids'."
         )
     return Replicated(graph_penalty, info, fast)

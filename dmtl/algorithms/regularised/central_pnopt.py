@@ -73,11 +73,11 @@ class BFGS(NamedTuple):
     """BFGS matrices of the last steps, one for each task: theta I + sum_i b_i b_i' - a_i a_i'."""
 
     theta: Vec
-    """(T,)"""
+    """The multiple of the identity for each task (T,)."""
     b: Block
-    """(m, d, T)"""
+    """The vectors (m, d, T) of the rank-one terms that are added."""
     a: Block
-    """(m, d, T)"""
+    """The vectors (m, d, T) of the rank-one terms that are subtracted."""
 
     @property
     def smoothness(self) -> float:
@@ -214,9 +214,7 @@ def _minimise_model(problem: Problem, iterate: Mat, grad: Mat, model: Quadratic,
 
 
 def _line_search(problem: Problem, iterate: Mat, grad: Mat, p: Mat) -> Mat:
-    """Return W + s P for the first s of 1, 1/2, 1/4 .. with a sufficient decrease, or the ``iterate`` W if there is
-    none.
-    """
+    """Return W + s P for the first s of 1, 1/2, 1/4 .. with a sufficient decrease, or else the iterate W."""
     value = problem.objective(iterate)
     slope = float(np.sum(grad * p)) + problem.penalty.value(iterate + p) - problem.penalty.value(iterate)
     rounding = 4 * float(np.finfo(iterate.dtype).eps) * abs(value)

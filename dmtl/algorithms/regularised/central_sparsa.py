@@ -40,7 +40,7 @@ class CentralSpaRSA(CentralSolver):
     Problem: min over W = [w_1 .. w_T] of P(W) = sum_t f_t(w_t) + g(W), g the penalty.
     Update: W+ = prox_{g / alpha}(W - [grad f_t(w_t)]_t / alpha), alpha = <s, y> / <s, s> by the last step s and the
     change y of the gradient; alpha is doubled until P(W+) <= max of the last memory + 1 of P - (decrease / 2) alpha
-    |W+ - W|^2. The objective may rise for a few steps and never exceeds the largest of those last values. A step needs one
+    |W+ - W|^2. The objective may rise for a few steps and never exceeds the largest of those. A step needs one
     gradient, and far fewer steps are needed than by ISTA in most cases. It needs the data of all ranks in one place, so
     it runs in the simulator only.
     Differences from the paper: it starts from alpha = L, the Lipschitz constant of the gradient, and accepts every

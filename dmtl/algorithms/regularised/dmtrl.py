@@ -54,8 +54,7 @@ class State(NamedTuple):
     silence: Counts
     """The number of rounds since each neighbour's last message (k,)."""
     extrapolated: Vec | None = None
-    """The model (d,) extrapolated by the momentum of the fast solver, which keeps no duals; None for primal-dual steps.
-    """
+    """The extrapolated model (d,) of the fast solver, which keeps no duals, or None for primal-dual steps."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,11 +25,11 @@ from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 __all__ = ["DSML", "OneShot", "State"]
 
 LEVEL = 0.05
-"""probability at which the default test keeps any feature without effect"""
+"""The probability that the default test keeps at least one feature that has no effect."""
 _REFITS = 4
-"""of the lasso, each with the noise of the last one's residuals"""
+"""The number of lasso fits. Each uses the noise level estimated from the residuals of the previous fit."""
 _LEAST = 1e-300
-"""probability in place of 0"""
+"""The smallest probability, which replaces 0."""
 _NEEDS = Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.STATIC | Needs.CURVED
 
 
@@ -37,15 +37,15 @@ class State(NamedTuple):
     """A task's local estimate, and the average that selects the common features."""
 
     x: Vec
-    """(d,) the model: u, and after the average u on the common support"""
+    """The model (d,). It starts as u, and is restricted to the common support once the average is complete."""
     u: Vec
-    """(d,) the debiased lasso"""
+    """The debiased lasso estimate (d,)."""
     mean: Averaging
-    """(d,) the average of u^2, relative to its noise unless the user gives a threshold"""
+    """The average in progress (d,) of u^2, which is relative to its variance unless the user gives a threshold."""
     b: Vec
-    """(d,) the lasso"""
+    """The lasso estimate (d,)."""
     features: int = -1
-    """number of features in S, once that is known"""
+    """The number of selected features, or -1 until it is known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class DSML(Screenable, Scaled):
     noise: float | None = None
     """standard deviation of the targets' noise, above 0, for these defaults; default: each task estimates its own"""
     screened: bool = False
-    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
+    """relay signed models, clip them and weigh them by the local data, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = _NEEDS
     _passes: ClassVar[int] = 2
@@ -100,13 +100,13 @@ class DSML(Screenable, Scaled):
     def _penalty(self) -> Rows:
         return Rows(0.0)
 
-    def _estimate_first(self, task: Task, alone: Vec) -> Vec:
+    def _estimate_first(self, task: Task, local_model: Vec) -> Vec:
         state = _estimate(absolute(self, slopes([task])), np.zeros(task.dim), task)
         statistics: Vec = np.sign(state.u) * np.sqrt(state.mean.x)
         return statistics
 
-    def _list_supports(self, first: Mat) -> list[Vec]:
-        return [1.0 * (np.square(first).sum(axis=0) > _compute_threshold(self, *first.shape))]
+    def _list_supports(self, sealed_vectors: Mat) -> list[Vec]:
+        return [1.0 * (np.square(sealed_vectors).sum(axis=0) > _compute_threshold(self, *sealed_vectors.shape))]
 
     def _bind_unscreened(self, info: GraphInfo) -> OneShot:
         return OneShot(self, info)
@@ -114,7 +114,7 @@ class DSML(Screenable, Scaled):
 
 @dataclass(frozen=True, slots=True)
 class OneShot(Algorithm[State]):
-    """``DSML`` on a graph."""
+    """The algorithm of the method ``DSML`` on a given graph."""
 
     settings: DSML
     info: GraphInfo = field(repr=False)
@@ -137,48 +137,50 @@ class OneShot(Algorithm[State]):
         return self._select_features(state._replace(mean=mean), task)
 
     def ending(self, state: State) -> str:
-        """Say so if no feature is in S."""
+        """Return a notice if no feature was selected, or else an empty string."""
         return "no feature differs from noise, so every model is a constant" if state.features == 0 else ""
 
     def _select_features(self, state: State, task: Task) -> State:
-        """Set rows below the threshold to 0, if the average is complete."""
+        """Set the features whose statistic is below the threshold to 0, if the average is complete."""
         if not state.mean.complete(self.info.roots):
             return state
-        kept = self.info.ranks * state.mean.x > _compute_threshold(self.settings, self.info.ranks, len(state.u))
-        features = int(np.count_nonzero(kept[: task.dim - task.intercepts]))
-        kept[task.dim - task.intercepts :] = True
-        x = recentred(task, np.where(kept, state.u, state.u.dtype.type(0)))
+        is_selected = self.info.ranks * state.mean.x > _compute_threshold(self.settings, self.info.ranks, len(state.u))
+        feature_count = int(np.count_nonzero(is_selected[: task.dim - task.intercepts]))
+        is_selected[task.dim - task.intercepts :] = True
+        x = recentred(task, np.where(is_selected, state.u, state.u.dtype.type(0)))
         if cast(Curved, task).training_rows <= task.dim:
-            shrunk = recentred(task, np.where(kept, state.b, state.b.dtype.type(0)))
-            x = min(x, shrunk, key=task.loss)
-        return state._replace(x=x, features=features)
+            lasso_model = recentred(task, np.where(is_selected, state.b, state.b.dtype.type(0)))
+            x = min(x, lasso_model, key=task.loss)
+        return state._replace(x=x, features=feature_count)
 
 
 def _estimate(settings: DSML, x0: Vec, task: Task) -> State:
-    """Return the state of a task before the average."""
-    curved = cast(Curved, task)
-    n = curved.training_rows
+    """Return the state before the average, with the task's lasso, its debiased form and the test statistics."""
+    curved_task = cast(Curved, task)
+    n = curved_task.training_rows
     d = task.dim
-    first = curved.curvature(x0)
+    initial_hessian = curved_task.curvature(x0)
     # Only the noise of squared losses is unknown, and these have the same Hessian everywhere.
-    estimated = settings.noise is None and np.allclose(first, curved.curvature(np.ones_like(x0)))
-    spread = sqrt(float(np.diag(first).mean()))
-    order = spread * sqrt(2 * log(d) / n)
+    is_noise_estimated = settings.noise is None and np.allclose(
+        initial_hessian, curved_task.curvature(np.ones_like(x0))
+    )
+    feature_scale = sqrt(float(np.diag(initial_hessian).mean()))
+    unit_strength = feature_scale * sqrt(2 * log(d) / n)
     noise = settings.noise or 1.0
     b = x0
-    for _ in range(_REFITS if estimated and settings.lam is None else 1):
-        noise = _residual(task, b, int(np.count_nonzero(b)))[0] if estimated else noise
-        b = lasso(task, noise * order if settings.lam is None else amount(settings.lam), b)
-    h = curved.curvature(b)
-    m = inverse(h, spread * order, n)
+    for _ in range(_REFITS if is_noise_estimated and settings.lam is None else 1):
+        noise = _residual(task, b, int(np.count_nonzero(b)))[0] if is_noise_estimated else noise
+        b = lasso(task, noise * unit_strength if settings.lam is None else amount(settings.lam), b)
+    h = curved_task.curvature(b)
+    m = inverse(h, feature_scale * unit_strength, n)
     u = b - m @ task.grad(b)
     if settings.threshold is not None:
         return _state(u, b, u**2, x0)
     dof = np.inf
-    if estimated:
+    if is_noise_estimated:
         noise, dof = _residual(task, *((u, d) if n > d else (b, int(np.count_nonzero(b)))))
     variance = noise**2 * np.einsum("ij,jk,ik->i", m, h, m, optimize=True) / n
-    # The variance is 0 where a feature is, and then u is 0.
+    # The variance is 0 for a feature that is always 0, and then u is 0 too.
     squares = _normal(u**2 / np.where(variance > 0, variance, 1), dof)
     return _state(u, b, squares, x0)
 
@@ -193,22 +195,22 @@ def _compute_threshold(settings: DSML, ranks: int, d: int) -> float:
 
 
 def _state(u: Vec, b: Vec, squares: Vec, x0: Vec) -> State:
-    """Return the state before the average of ``squares`` (d,), in the type of ``x0``."""
+    """Return the state before the average of ``squares`` (d,), in the dtype of ``x0``."""
     u, b, squares = (vector.astype(x0.dtype) for vector in (u, b, squares))
     return State(u, u, Averaging(squares), b)
 
 
-def _residual(task: Task, w: Vec, used: int) -> tuple[float, float]:
+def _residual(task: Task, w: Vec, parameter_count: int) -> tuple[float, float]:
     """Return the standard deviation of a linear task's residuals, and their degrees of freedom."""
-    dof = max(cast(Curved, task).training_rows - used, 1)
+    dof = max(cast(Curved, task).training_rows - parameter_count, 1)
     return sqrt(2 * task.loss(w) * cast(Curved, task).training_rows / dof), float(dof)
 
 
 def _normal(squares: Vec, dof: float) -> Vec:
-    """Return the squares of normal variables with the same probabilities as those of Student's distribution."""
+    """Convert squared Student statistics with ``dof`` degrees of freedom to squared normal ones with equal p-values."""
     if dof == np.inf:
         return squares
     from scipy.special import chdtri, fdtrc
 
-    normal: Vec = chdtri(1, np.maximum(fdtrc(1, dof, squares), _LEAST))
-    return normal
+    normal_squares: Vec = chdtri(1, np.maximum(fdtrc(1, dof, squares), _LEAST))
+    return normal_squares

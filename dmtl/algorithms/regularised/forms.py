@@ -19,13 +19,13 @@ from dmtl.core.errors import ConfigError, unknown
 __all__ = ["NEEDS", "Form", "Formed", "check_form", "make_form", "refuse_unused"]
 
 NEEDS = REPLICATED & LIFTED
-"""needs of both forms; the chosen form adds its own"""
+"""The requirements that both forms share. The chosen form adds its own."""
 
 Form = Literal["replicated", "lifted"]
-"""replicated: the central method on every rank; lifted: tasks agree on one small variable, see ``lifts/``"""
+"""Ranks either all run the central method (replicated), or agree on one small variable (lifted, see ``lifts/``)."""
 
 _ENGINE = "nids"
-"""default engine of the lifted form"""
+"""The default solver of the lifted form."""
 
 
 def check_form(
@@ -49,7 +49,7 @@ def refuse_unused(method: str, setting: str, value: Any, form: str) -> None:
 def make_form(
     penalty: Summed, form: str, engine: str | None, info: GraphInfo, solver: Solver = "gradient"
 ) -> Replicated | Lifted:
-    """Return the algorithm of that form for a penalty on that graph."""
+    """Return the algorithm that solves the problem of a penalty on the graph in the given ``form``."""
     if form == "lifted":
         return make_lifted(penalty, engine or _ENGINE, info)
     return (Alternating if solver == "fast" else Replicated)(penalty, info)

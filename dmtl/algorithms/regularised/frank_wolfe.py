@@ -18,23 +18,23 @@ from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 __all__ = ["FrankWolfe", "OnGraph", "State"]
 
 _LEAST_STEPS = 32
-"""Earlier steps are so long that losses jump up and down, and two of them are often equal far from the minimum."""
+"""The steps before the first convergence test. Early losses oscillate, so two are often equal far from the minimum."""
 _USUAL_STEPS = 4000
-"""Cross-validation usually stays below so many steps. They are many, because its trials cannot start from a model."""
+"""Cross-validation usually takes fewer steps than this. The number is large because its trials have no warm start."""
 
 
 class State(NamedTuple):
     """This task's column of the iterate, and the power iteration for the next vertex."""
 
     x: Vec
-    """(d,) the model: the column of W"""
+    """The model (d,), which is this task's column of W."""
     steps: int
-    """number of Frank-Wolfe steps"""
+    """The number of Frank-Wolfe steps so far."""
     g: Vec
-    """(d,) the column of G = [grad f_1(w_1) .. grad f_T(w_T)]"""
+    """This task's column (d,) of G = [grad f_1(w_1) .. grad f_T(w_T)]."""
     power: Power
     gap: float
-    """the duality gap of the iterate before; infinite before the first step"""
+    """The duality gap of the previous iterate. It is infinite before the first step."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class FrankWolfe(GraphMethod, Scaled):
     most one in a step. After k steps the optimality gap is at most 2 L (2 radius)^2 / (k + 2), L the largest Lipschitz
     constant, where u is exact. There is no defence against Byzantine ranks.
     ``gap`` in the state is <G, W> + radius |G|_2 before the last step: an upper bound on the optimality gap there once
-    the power iteration has converged; before, its |G|_2 is too small.
+    the power iteration has converged. Until then, its |G|_2 is too small.
     The radius may be relative to the trace norm of the models after one step of steepest descent from 0. On six data
     sets the models of 'trace-norm' had 0.9 to 1.7 times that norm at their default strength.
     Differences from the paper: the power iteration uses exact averages, and starts warm; the free intercepts.
@@ -86,7 +86,7 @@ class FrankWolfe(GraphMethod, Scaled):
 
 @dataclass(frozen=True, slots=True)
 class OnGraph(Algorithm[State]):
-    """``FrankWolfe`` on a graph."""
+    """The algorithm of the method ``FrankWolfe`` on a given graph."""
 
     settings: FrankWolfe
     info: GraphInfo = field(repr=False)
@@ -96,11 +96,11 @@ class OnGraph(Algorithm[State]):
 
     @property
     def least_rounds(self) -> int:
-        """The rounds before the first test for convergence."""
+        """The number of rounds before the first test for convergence."""
         return _LEAST_STEPS * self.settings.power_steps * len(self.info.roots)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """(1, d + 2): a vector and two numbers."""
+        """Return (1, d + 2), for a vector and two numbers."""
         return 1, task.dim + 2
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -112,18 +112,18 @@ class OnGraph(Algorithm[State]):
         return (state.power.mean.x,)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Continue the average; if it is complete make a power step, and after the last of these a Frank-Wolfe step."""
+        """Continue the average. When it ends take a power step, and after the last of these a Frank-Wolfe step."""
         power = state.power.updated(inbox, self.info)
         ranks = self.info.ranks
         if not power.mean.complete(self.info.roots):
             return state._replace(power=power)
         if power.left > 1:
             return state._replace(power=power.next(state.g, float(state.g @ state.x)))
-        height = power.height(ranks)
-        share = float(state.g @ power.u) / height if height > 0 else 0.0
-        length = 2 / (state.steps + 2)
+        singular_value = power.height(ranks)
+        right_vector_entry = float(state.g @ power.u) / singular_value if singular_value > 0 else 0.0
+        step_length = 2 / (state.steps + 2)
         radius = amount(self.settings.radius)
-        x = (1 - length) * state.x - length * radius * share * power.u
+        x = (1 - step_length) * state.x - step_length * radius * right_vector_entry * power.u
         gap = ranks * float(power.mean.x[-1]) + radius * power.norm(ranks)
         return self._begin_power_iteration(x, state.steps + 1, power.direction, gap, task)
 

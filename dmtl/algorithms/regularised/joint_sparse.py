@@ -40,8 +40,8 @@ class JointSparse(Screenable, Formed, Scaled):
     form=asynchronous takes the place of the replicated form where messages may be late or lost, or links change. It is
     the method of Baytas et al. with a copy of their server on every rank, and no rank waits. See 'trace-norm'.
 
-    W is 0 from the strength max_j |g^j|_2 on, g^j the rows of [grad f_t(0)]_t, intercepts being free. A strength such
-    as 5% is relative to that.
+    W is 0 if the strength is at least max_j |g^j|_2, with g^j the rows of [grad f_t(0)]_t, intercepts being free. A
+    strength such as 5% is relative to that value.
 
     Message: replicated: the average in progress and the restart criterion, d + 1 numbers, f = 1; lifted: z, or z
     extrapolated ('nids'), d numbers, f = 1; asynchronous: a record of each task, 2 T (d + 1) numbers, f = 1.
@@ -58,7 +58,7 @@ class JointSparse(Screenable, Formed, Scaled):
     solver: Solver = "auto"
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
     screened: bool = False
-    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
+    """relay signed models, clip them and weigh them by the local data, as --screen auto does; see 'trace-norm'"""
 
     forms: ClassVar[tuple[str, ...]] = ("replicated", "lifted", "asynchronous")
     needs: ClassVar[Needs] = NEEDS & Asynchronous.needs

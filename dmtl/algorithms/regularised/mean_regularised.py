@@ -22,8 +22,8 @@ __all__ = ["MeanRegularised"]
 class MeanRegularised(Screenable, Accelerable):
     """Mean-regularised tasks: each rank its own model, close to the mean of all ranks' models; on a graph.
 
-    Problem: min over W = [w_1 .. w_T] of sum_t f_t(w_t) + strength / 2 sum_t |w_t - mean|^2. The mean is that of all
-    models, and that of neighbours in 'laplacian'; so the solution does not depend on the graph.
+    Problem: min over W = [w_1 .. w_T] of sum_t f_t(w_t) + strength / 2 sum_t |w_t - mean|^2. The mean is taken over all
+    models, while 'laplacian' uses only the neighbours; so the solution does not depend on the graph.
     Update: for a given mean z each rank finds its best w_t. What remains is a function of z, which the ranks minimise
     by Newton steps, each from one exact average of the Schur complements S_t = strength (H_t + strength I)^-1 H_t, H_t
     the Hessian of f_t. Least squares needs one step. That is for tasks with a Hessian and at most 100 parameters;
@@ -39,13 +39,13 @@ class MeanRegularised(Screenable, Accelerable):
     """
 
     strength: float = 1.0
-    """weight of the distances from the mean, a number of at least 0: none makes them 0"""
+    """weight of the distances from the mean, a number of at least 0: no value makes them 0"""
     engine: str = "nids"
     """solver of the lifted form: nids, pg-extra, extra or dadmm"""
     solver: Solver = "auto"
     """fast: Newton steps, where tasks and run allow it and the engine is nids; gradient: the lifted form; auto: fast"""
     screened: bool = False
-    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
+    """relay signed models, clip them and weigh them by the local data, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = NEEDS
 
@@ -56,7 +56,7 @@ class MeanRegularised(Screenable, Accelerable):
 
     @property
     def accelerated(self) -> bool:
-        """Whether it takes Newton steps where it can."""
+        """Whether the method takes Newton steps for tasks that allow them."""
         return self.solver == "fast" and self.engine == "nids"
 
     def _penalty(self) -> Mean:

@@ -26,22 +26,22 @@ from dmtl.core.types import Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 __all__ = ["MOCHA", "State"]
 
 _INTERCEPT = 1.0
-"""mu_t of an intercept: the curvature of a squared loss along it"""
+"""The proximal weight mu_t of an intercept, which is the curvature of a squared loss along the intercept."""
 
 
 class State(NamedTuple):
     """The model, its duals, and the messages of the last exchange."""
 
     x: Vec
-    """(d,) the model"""
+    """The model (d,)."""
     alpha: Vec
-    """(m,) a dual variable per row"""
+    """The dual variable of each row (m,)."""
     sent: Vec
-    """(d,) the model that this rank sent last"""
+    """The model (d,) that this rank sent last."""
     received: Mat
-    """(k, d) the last model of each neighbour; the local one for an absent neighbour"""
+    """The last model of each neighbour (k, d). The local model stands in for an absent neighbour."""
     silence: Counts
-    """(k,) the rounds since each neighbour's last message"""
+    """The number of rounds since each neighbour's last message (k,)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,12 +66,13 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
     problems solved exactly, the largest error of all ranks shrinks by the ratio of 2 strength deg_t to
     strength (2 deg_t + delta) + l2 each time all ranks have worked and all messages have arrived, in any order and with
     any delay, so the limit is the same (Bertsekas and Tsitsiklis, chapter 6); with a few sweeps this is measured and
-    not proved. A neighbour that has never spoken, or not for most of the run, is absent: its edge exerts no force.
+    not proved. A neighbour that has sent no message at all, or none for most of the run, is absent: its edge exerts no
+    force.
 
     Differences from the paper: it couples tasks through the dense covariance K^-1 and a server; here neighbours
-    exchange models, coupled by the sparse K, with the row sums of |K| for its sigma'. The test before a step, and the
-    bound. The ridge l2 of a task and its bias are part of the local problem. Where strength and l2 are 0, mu_t is 1:
-    proximal point steps.
+    exchange models, coupled by the sparse K, with the row sums of |K| for its sigma'. The test before a step and the
+    bound are additions. The ridge l2 of a task and its bias are part of the local problem. Where strength and l2 are 0,
+    mu_t is 1: proximal point steps.
 
     With relations=learned all tasks are related, and K = Omega^-1 + delta I for the best Omega >= 0 with trace T. That
     is the paper's problem, also for its hinge loss: sum f_t + strength/(2 T) |W|_*^2 + strength delta/2 |W|_F^2. In
@@ -82,9 +83,9 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
 
     Byzantine ranks: the dual of an edge, strength a_ts (w_t - w_s), grows with the message. A cap keeps it in the ball
     of radius cap a_ts, times the trust of a screen. The square of that edge in P becomes Huber's function, which is no
-    more curved, so without a screen P still never rises. If f_t is mu-strongly convex, a model that has come to
-    rest is within sum_s cap a_ts / mu of that of f_t + strength delta/2 |w|^2, for all messages. With
-    a cap there is no certificate.
+    more curved, so without a screen P still never rises. If f_t is mu-strongly convex, a converged model is within
+    sum_s cap a_ts / mu of the minimiser of f_t + strength delta/2 |w|^2, for all messages. With a cap there is no
+    certificate.
 
     The ridge strength delta pulls every model towards 0, with or without a screen. Where features vary little within a
     task, the default can make the models much worse than learning alone. Give delta=0 there.
@@ -141,7 +142,7 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
 
     @property
     def needs(self) -> Needs:  # type: ignore[override]
-        """A dual task and links in both directions; with a cap it asks the screen."""
+        """The requirements: a task with a dual, and undirected links. With a cap, the method can use a screen."""
         if self.relations == "learned":
             return DualAlternating.needs
         return Needs.DUAL | Needs.UNDIRECTED | self.screening
@@ -149,21 +150,21 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
     @property
     def _convergence(self) -> Convergence:
         # A rank that works little or rarely has steady scores long before it has learnt.
-        works_fully = self.passes >= 1 and self.least is None and not self.drop
-        return Convergence(ends_by_scores=works_fully, cross_validates=True)
+        has_full_sweeps = self.passes >= 1 and self.least is None and not self.drop
+        return Convergence(ends_by_scores=has_full_sweeps, cross_validates=True)
 
     def exposure(self) -> str:
-        """Return the weakness of the method without a cap."""
+        """Return a warning that the method is open to attack, or an empty string if it has a cap."""
         if self.largest < np.inf:
             return ""
         return "has duals that an attack can move without bound. Give it a cap, mocha:cap=0.1, or use 'network-lasso'."
 
     def lacks(self, task: Task) -> str:
-        """Return what a certificate needs."""
+        """Return the requirement of a certificate that is not met, or an empty string."""
         return self.precision.lacks(task) if self.cap is None else "duals without a cap"
 
     def curvature(self, task: Task) -> float:
-        """Return the task's, or that of the ridges where it is larger."""
+        """Return the task's strong convexity, or the smallest curvature of the ridges if that is larger."""
         return max(task.strong_convexity, float(self.precision.floor(task).min()))
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -176,42 +177,49 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
         x = state.x
         dual = cast(Dual, task)
         silence = count_silence(state.silence, inbox.valid)
-        received = np.where(find_absent(silence, view)[:, None], x, last_received(state.received, inbox))
+        neighbour_models = np.where(find_absent(silence, view)[:, None], x, last_received(state.received, inbox))
         if self.cap is not None and self.strength:
             trust = np.where(inbox.valid, mix.trust(), 1) if self.asks else np.ones_like(view.couplings)
-            received = self._within(x, received, radii(self.cap, trust, view), task, view)
+            neighbour_models = self._within(x, neighbour_models, radii(self.cap, trust, view), task, view)
         rng = view.rng(Purpose.BATCH)
         steps = self._budget(rng, len(dual.rows))
         if not steps:
-            return State(x, state.alpha, x, received, silence)
+            return State(x, state.alpha, x, neighbour_models, silence)
         mu = self._widths(dual, x, view)
-        c = x - self.precision.force(task, x, received, view) / np.where(mu > 0, mu, 1)
+        c = x - self.precision.force(task, x, neighbour_models, view) / np.where(mu > 0, mu, 1)
         alpha, w = ascend(dual, state.alpha, c, mu, order(rng, len(dual.rows), steps))
-        return State(w if _better(task, w, x, c, mu) else x, alpha, x, received, silence)
+        return State(w if _better(task, w, x, c, mu) else x, alpha, x, neighbour_models, silence)
 
-    def _within(self, x: Vec, received: Mat, radius: Vec, task: Task, view: View) -> Mat:
-        """Return the neighbours' models (k, d), each so near that its force is at most its ``radius`` (k,)."""
-        differences = received - x
+    def _within(self, x: Vec, neighbour_models: Mat, radius: Vec, task: Task, view: View) -> Mat:
+        """Return the neighbours' models (k, d), moved towards ``x`` until each force is at most its ``radius`` (k,)."""
+        differences = neighbour_models - x
         differences[:, task.dim - task.intercepts :] = 0  # Intercepts are not coupled.
         stiffness = self.strength * view.couplings
         return x + into_balls(differences, np.divide(radius, stiffness, out=np.zeros_like(radius), where=stiffness > 0))
 
     def _widths(self, dual: Dual, x: Vec, view: View) -> Vec:
-        """Return mu_t of each parameter (d,)."""
-        width = self.precision.width(view)
-        mu = np.full_like(x, width if width + dual.ridge > 0 else 1.0)
+        """Return the weight mu_t of the proximal term for each parameter (d,)."""
+        row_sum = self.precision.width(view)
+        mu = np.full_like(x, row_sum if row_sum + dual.ridge > 0 else 1.0)
         mu[dual.dim - dual.intercepts :] = _INTERCEPT
         return mu
 
-    def _budget(self, rng: np.random.Generator, rows: int) -> int:
-        """Return the number of coordinate steps in this round; 0 for a rank that drops out."""
-        dropped, share = rng.random(2)
-        least = self.passes if self.least is None else self.least
-        return 0 if dropped < self.drop else math.ceil((least + (self.passes - least) * share) * rows)
+    def _budget(self, rng: np.random.Generator, row_count: int) -> int:
+        """Return the number of coordinate steps in this round, which is 0 for a rank that drops out."""
+        drop_draw, passes_draw = rng.random(2)
+        min_passes = self.passes if self.least is None else self.least
+        return (
+            0
+            if drop_draw < self.drop
+            else math.ceil((min_passes + (self.passes - min_passes) * passes_draw) * row_count)
+        )
 
 
-def _better(task: Task, new: Vec, old: Vec, c: Vec, mu: Vec) -> bool:
-    """Return whether q is not larger at ``new``, up to the rounding of q."""
-    before = task.loss(old) + float((old - c) @ (mu * (old - c))) / 2
-    after = task.loss(new) + float((new - c) @ (mu * (new - c))) / 2
-    return after <= before + 4 * float(np.finfo(old.dtype).eps) * abs(before)
+def _better(task: Task, new_model: Vec, old_model: Vec, c: Vec, mu: Vec) -> bool:
+    """Return whether the local objective is no larger at ``new_model`` than at ``old_model``, up to rounding.
+
+    The objective is the task's loss plus a quadratic pull towards ``c`` with the weights ``mu``.
+    """
+    old_value = task.loss(old_model) + float((old_model - c) @ (mu * (old_model - c))) / 2
+    new_value = task.loss(new_model) + float((new_model - c) @ (mu * (new_model - c))) / 2
+    return new_value <= old_value + 4 * float(np.finfo(old_model.dtype).eps) * abs(old_value)

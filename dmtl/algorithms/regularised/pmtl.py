@@ -26,23 +26,23 @@ class State(NamedTuple):
     """This rank's duals, and the linear system in progress."""
 
     x: Vec
-    """(d,) the model of the duals before ``alpha``"""
+    """The model (d,) that belongs to the duals of the step before ``alpha``."""
     alpha: Vec
-    """(m,) the duals"""
+    """The dual variable of each row (m,)."""
     ahead: Vec
-    """(m,) the duals at which the next gradient is taken"""
+    """The extrapolated duals (m,), at which the next gradient is taken."""
     lead: float
-    """ahead = alpha + lead (alpha - the alpha before)"""
+    """The extrapolation factor: ahead = alpha + lead (alpha - the previous alpha)."""
     t: float
-    """momentum"""
+    """The momentum parameter of FISTA."""
     pull: Vec
-    """(d,) X'ahead / m, the right-hand side"""
+    """The right-hand side X'ahead / m (d,) of the linear system."""
     solution: Vec
-    """(d + 1,) the solution so far and the average of the restart criterion, which are sent"""
+    """The message (d + 1,): the solution so far, followed by the average of the restart criterion."""
     done: int
-    """rounds of the solution completed"""
+    """The number of completed rounds of the linear solve."""
     curve: float
-    """q, the curvature of the dual per row"""
+    """The curvature q of the dual per row."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,9 +68,9 @@ class PMTL(GraphMethod):
     on large graphs. This one is the published algorithm, step by step, and suits graphs with few distinct eigenvalues.
 
     Differences from the paper: its server collects B and computes W = B Q^-1. (Where rounding would spoil the solve,
-    the theta_i are Chebyshev's, in more rounds.) The step sizes per task, the restart (one step late) and l2,
-    which has to be the same for all tasks. 'dmtrl:relations=learned' learns the relations.
-    A lost message makes the solution inexact. There is no defence against Byzantine ranks.
+    the theta_i are Chebyshev's, in more rounds.) New are the step sizes per task, the restart (one step late) and l2,
+    which has to be the same for all tasks. 'dmtrl:relations=learned' learns the relations. A lost message makes the
+    solution inexact. There is no defence against Byzantine ranks.
 
     Message: the solution in progress and the restart criterion, d + 1 numbers, f = 1.
     Zhang, "Parallel multi-task learning", ICDM 2015; Beck and Teboulle, SIAM J. Imaging Sciences 2, 2009 (FISTA);
@@ -95,25 +95,25 @@ class PMTL(GraphMethod):
         """Return the algorithm for that graph."""
         if not (info.couplings > 0).all():
             raise ConfigError("'pmtl' needs edge weights above 0. Leave such edges out of the graph.")
-        plain = (info.couplings == 1).all()
-        values = info.roots if plain else averaging_roots(info.laplacian(info.couplings), info.dtype)
-        return Solving(Precision(self.strength, self.delta), info.ranks, values)
+        is_unweighted = (info.couplings == 1).all()
+        roots = info.roots if is_unweighted else averaging_roots(info.laplacian(info.couplings), info.dtype)
+        return Solving(Precision(self.strength, self.delta), info.ranks, roots)
 
 
 @dataclass(frozen=True, slots=True)
 class Solving(Algorithm[State]):
-    """'pmtl' on a graph with known eigenvalues."""
+    """The algorithm of 'pmtl' on a graph with known eigenvalues."""
 
     precision: Precision
     ranks: int
     values: tuple[float, ...] = field(repr=False)
-    """the roots of an exact average with L_a"""
+    """The roots of the polynomial in the weighted Laplacian L_a that gives an exact average."""
 
     needs: ClassVar[Needs] = _NEEDS
 
     @property
     def _convergence(self) -> Convergence:
-        """Trials use another method, because this one cannot start from a model."""
+        """The convergence traits. Tuning trials use 'dmtrl', because this method cannot start from a model."""
         return Convergence(trial_solver=DMTRL(*self.precision, solver="fast"))
 
     def message_shape(self, task: Task) -> tuple[int, int]:
@@ -123,13 +123,13 @@ class Solving(Algorithm[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with duals of 0; ``x0`` is the reported model until the first solution."""
         dual = cast(Dual, task)
-        floor = self.precision.floor(task)
-        if not (floor > 0).all():
+        min_curvature = self.precision.floor(task)
+        if not (min_curvature > 0).all():
             raise ConfigError("'pmtl' needs a task with a ridge. Give it an l2 above 0, as in --loss hinge:l2=0.01.")
         x = np.asarray(dual.rows, np.float64)
         alpha = np.zeros(len(x), x0.dtype)
-        curve = float(np.linalg.norm(x / np.sqrt(floor), 2)) ** 2 / len(x)
-        state = State(x0, alpha, alpha, 0.0, 1.0, x0, x0, 0, curve)
+        dual_curvature = float(np.linalg.norm(x / np.sqrt(min_curvature), 2)) ** 2 / len(x)
+        state = State(x0, alpha, alpha, 0.0, 1.0, x0, x0, 0, dual_curvature)
         return self._next_system(state._replace(x=np.zeros_like(x0)), 0.0, dual)._replace(x=x0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -145,15 +145,17 @@ class Solving(Algorithm[State]):
 
     def _step_linear_system(self, state: State, inbox: Inbox, dual: Dual, view: View) -> State:
         """Eliminate one eigenvalue from the error of the solution."""
-        value = self.values[state.done]
+        eigenvalue = self.values[state.done]
         a = view.couplings[inbox.valid]
         difference = a.sum() * state.solution - a @ inbox.messages[inbox.valid, 0]
-        floor = self.precision.floor(dual).astype(state.x.dtype)
+        min_curvature = self.precision.floor(dual).astype(state.x.dtype)
         solution = state.solution.copy()
-        coupled = slice(dual.dim - dual.intercepts)
-        rest = state.pull - self.precision.strength * difference[:-1] - floor * solution[:-1]
-        solution[coupled] += rest[coupled] / (self.precision.strength * value + floor[coupled])
-        solution[-1] -= difference[-1] / value
+        feature_slice = slice(dual.dim - dual.intercepts)
+        residual = state.pull - self.precision.strength * difference[:-1] - min_curvature * solution[:-1]
+        solution[feature_slice] += residual[feature_slice] / (
+            self.precision.strength * eigenvalue + min_curvature[feature_slice]
+        )
+        solution[-1] -= difference[-1] / eigenvalue
         return state._replace(solution=solution, done=state.done + 1)
 
     def _step_dual(self, state: State, dual: Dual) -> State:
@@ -161,13 +163,15 @@ class Solving(Algorithm[State]):
         w = state.solution[:-1]
         x = (w + state.lead * state.x) / (1 + state.lead)
         alpha = dual.dual_steps(state.ahead, dual.rows @ w, state.curve)
-        lead, t = momentum(state.t, bool(state.solution[-1] > 0))
+        extrapolation, t = momentum(state.t, bool(state.solution[-1] > 0))
         restart = state.curve / len(alpha) * float((state.ahead - alpha) @ (alpha - state.alpha))
-        extrapolated = alpha + lead * (alpha - state.alpha)
-        return self._next_system(state._replace(x=x, alpha=alpha, ahead=extrapolated, lead=lead, t=t), restart, dual)
+        next_point = alpha + extrapolation * (alpha - state.alpha)
+        return self._next_system(
+            state._replace(x=x, alpha=alpha, ahead=next_point, lead=extrapolation, t=t), restart, dual
+        )
 
     def _next_system(self, state: State, restart: float, dual: Dual) -> State:
-        """Start the system for the model at ``ahead`` with the step that needs no message."""
+        """Start the linear system for the model of the extrapolated duals, with the step that needs no message."""
         pull = state.ahead @ dual.rows / len(dual.rows)
         solution = np.append(pull / self.precision.floor(dual).astype(pull.dtype), pull.dtype.type(restart))
         return state._replace(pull=pull, solution=solution, done=0)

@@ -24,18 +24,18 @@ class State(NamedTuple):
     """A task's model in the common subspace, and the next direction in progress."""
 
     x: Vec
-    """(d,) the model U v"""
+    """The model U v (d,)."""
     basis: Mat
-    """(d, rank) U: orthonormal columns, then columns of 0 that are not found yet"""
+    """The basis U (d, rank). The columns found so far are orthonormal, and the others are 0."""
     v: Vec
-    """(rank,) the task's coordinates"""
+    """The task's coordinates (rank,)."""
     found: int
-    """number of columns so far"""
+    """The number of columns found so far."""
     g: Vec
-    """(d,) the task's column of G, from which the next direction is computed"""
+    """The task's column (d,) of G, from which the next direction is computed."""
     power: Power
     norm: float
-    """the spectral norm of G at the last direction; after the last column, that of the gradients"""
+    """The spectral norm of G from the last power iteration. After the last column, G holds the plain gradients."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class DGSP(GraphMethod):
     Problem: min over U (d, rank) and v_1 .. v_T of sum_t f_t(U v_t).
     Update, from U empty: u the leading left singular vector of G = [grad f_1(w_1) .. grad f_T(w_T)];
     U = [U u], orthonormal; v_t = argmin f_t(U v), w_t = U v_t. v_t stays with its task.
-    u is found by the power iteration u <- G G'u / |G G'u| from a start that all ranks draw alike. Each of its steps is
+    u is found by the power iteration u <- G G'u / |G G'u| from the same random start on all ranks. Each of its steps is
     one exact average of (grad f_t'u) grad f_t, in as many rounds as the Laplacian has distinct nonzero eigenvalues, and
     all ranks have the same u, up to rounding. After ``rank`` columns and one more power iteration nothing changes, and
     ``norm`` in the state is |G|_2, a certificate for convex losses: the objective of no matrix W' is lower by more than
@@ -107,19 +107,19 @@ class DNSP(GraphMethod):
 
 @dataclass(frozen=True, slots=True)
 class Pursuit(Algorithm[State]):
-    """Either pursuit on a graph; see ``DGSP`` and ``DNSP``."""
+    """The algorithm of the methods ``DGSP`` and ``DNSP`` on a given graph."""
 
     rank: int
     power_steps: int
     damping: float | None
-    """damping of Newton directions; None: gradients"""
+    """The damping of the Newton directions, or None to use gradients."""
     info: GraphInfo = field(repr=False)
 
     needs: ClassVar[Needs] = _NEEDS
 
     @property
     def least_rounds(self) -> int:
-        """All rounds: a column is found in a power iteration of exact averages."""
+        """The number of rounds of the whole run: one power iteration per column, and one for the final norm."""
         return (self.rank + 1) * self.power_steps * len(self.info.roots)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
@@ -136,7 +136,7 @@ class Pursuit(Algorithm[State]):
         return (state.power.mean.x,)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take one round of the average; once complete, a power step; after the last of these, add a column."""
+        """Continue the average. Once it is complete take a power step, and after the last of these add a column."""
         if not state.power.left:
             return state
         power = state.power.updated(inbox, self.info)
@@ -160,15 +160,15 @@ class Pursuit(Algorithm[State]):
         g = task.grad(x)
         if self.damping is not None and column_count < self.rank:
             hessian = cast(Curved, task).curvature(x)
-            top = float(np.linalg.eigvalsh(hessian)[-1])
-            g = np.linalg.solve(hessian + self.damping * top * np.eye(len(g)), g)
+            top_eigenvalue = float(np.linalg.eigvalsh(hessian)[-1])
+            g = np.linalg.solve(hessian + self.damping * top_eigenvalue * np.eye(len(g)), g)
         g = g.astype(x.dtype)
         power = Power.begun(common_direction(x, view, column_count), g, self.power_steps)
         return State(x, basis, v, column_count, g, power, norm)
 
 
 def _orthogonal(basis: Mat, u: Vec) -> Vec:
-    """Return the part of the unit vector ``u`` (d,) orthogonal to ``basis``, at length 1; 0 if ``u`` is in its span."""
+    """Return the normalised part of the unit vector ``u`` (d,) orthogonal to ``basis``, or 0 if there is none."""
     for _ in range(2):  # A single pass leaves a component of the size of rounding in the span.
         u = u - basis @ (basis.T @ u)
         size = np.linalg.norm(u)

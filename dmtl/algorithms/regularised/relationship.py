@@ -27,15 +27,15 @@ __all__ = ["Related", "Relationship", "State"]
 
 
 class State(NamedTuple):
-    """The replicated method's state, and what determines the relations."""
+    """The replicated method's state, and the matrices from which the task relations are computed."""
 
     x: Vec
-    """(d,) the model"""
+    """The model (d,)."""
     inner: Inner
     root: Mat
-    """(q, r) a matrix R with R R' = W W' after the last step, without the intercepts; 0 before the first"""
+    """A matrix R (q, r) with R R' = W W' after the last step, without the intercepts. It is 0 before the first step."""
     received: Mat
-    """(k, d) the neighbours' last models; 0 before the first"""
+    """The last model of each neighbour (k, d), or 0 before its first message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class Relationship(Screenable, Formed):
     """
 
     strength: float = 0.1
-    """weight of the relations, a number of at least 0: none makes W 0"""
+    """weight of the relations, a number of at least 0: no value makes W 0"""
     ridge: float = 0.0
     """weight of the ridge, at least 0"""
     form: Form = "replicated"
@@ -78,7 +78,7 @@ class Relationship(Screenable, Formed):
     solver: Solver = "auto"
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
     screened: bool = False
-    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
+    """relay signed models, clip them and weigh them by the local data, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = NEEDS
 
@@ -107,7 +107,7 @@ class Related(Certified[State], Accelerated[State]):
 
     @property
     def _convergence(self) -> Convergence:
-        """Trials need no relations."""
+        """The convergence traits. Tuning trials use the replicated method alone, since they need no relations."""
         return Convergence(trial_solver=self.method)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
@@ -117,10 +117,10 @@ class Related(Certified[State], Accelerated[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start without relations."""
         size = task.dim - task.intercepts
-        whole = isinstance(gathered(self.penalty, size, 0, self.method.info.ranks), Gathered)
-        root = np.zeros((size, self.method.info.ranks if whole else size), x0.dtype)
-        received = np.zeros((len(view.sources), task.dim), x0.dtype)
-        return State(x0, self.method.init(x0, task, view), root, received)
+        is_gathered = isinstance(gathered(self.penalty, size, 0, self.method.info.ranks), Gathered)
+        root = np.zeros((size, self.method.info.ranks if is_gathered else size), x0.dtype)
+        neighbour_models = np.zeros((len(view.sources), task.dim), x0.dtype)
+        return State(x0, self.method.init(x0, task, view), root, neighbour_models)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the average in progress and the model."""
@@ -130,19 +130,19 @@ class Related(Certified[State], Accelerated[State]):
         """Take the replicated method's step, and keep the neighbours' models."""
         sums = inbox.messages[:, :, : -task.dim]
         models = inbox.messages[:, 0, -task.dim :]
-        inner = self.method.step(state.inner, inbox._replace(messages=sums), mix, task, view)
+        inner_state = self.method.step(state.inner, inbox._replace(messages=sums), mix, task, view)
         root = state.root
         if self.method.is_due(state.inner):
             root = self._root(state, inbox)
-        received = np.where(inbox.valid[:, None], models, state.received)
-        return State(inner.x, inner, root, received)
+        neighbour_models = np.where(inbox.valid[:, None], models, state.received)
+        return State(inner_state.x, inner_state, root, neighbour_models)
 
     def lacks(self, task: Task) -> str:
-        """Return what the replicated method lacks."""
+        """Return the requirement of the replicated method's certificate that is not met, or an empty string."""
         return self.method.lacks(task)
 
     def certificate(self, state: State, task: Task, view: View) -> float:
-        """Return the replicated method's term."""
+        """Return this rank's term of the replicated method's gap bound."""
         return self.method.certificate(state.inner, task, view)
 
     def certified_model(self, state: State) -> Vec:
@@ -150,15 +150,15 @@ class Related(Certified[State], Accelerated[State]):
         return state.x
 
     def doubt(self, state: State, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
-        """Return that of the replicated method."""
+        """Return the replicated method's residual, or 0 if that method is not accelerated."""
         return self.method.doubt(state.inner, task, view, apart) if isinstance(self.method, Accelerated) else 0.0
 
     def trial(self, task: Task, warm: bool) -> int:
-        """Return that of the replicated method."""
+        """Return the replicated method's number of rounds in a tuning trial, or 0 if that method is not accelerated."""
         return self.method.trial(task, warm) if isinstance(self.method, Accelerated) else 0
 
     def warmed(self, state: State, task: Task, view: View) -> State:
-        """Go on as the replicated method does."""
+        """Return the state for a warm start from the state of other settings, as the replicated method computes it."""
         return state._replace(inner=cast(Accelerated[Inner], self.method).warmed(state.inner, task, view))
 
     def metrics(self, state: State, view: View) -> dict[str, Any]:
@@ -166,35 +166,39 @@ class Related(Certified[State], Accelerated[State]):
         return {"relations": _row(state.x, np.concatenate((state.x[None], state.received)), state.root)}
 
     def _root(self, state: State, inbox: Inbox) -> Mat:
-        """Return a root of W W' from V V': the same eigenvectors, with the shrunk singular values; or W from V."""
+        """Return a matrix R with R R' = W W', where W is the proximal map of V.
+
+        If the ranks have summed V V', R has its eigenvectors and the shrunk singular values. If they have gathered V
+        itself, R is W.
+        """
         info = self.method.info
         mean = state.inner.mean
         if not mean.complete(info.roots):
             mean = mean.updated(inbox.messages[:, 0, : len(mean.x)], inbox.valid, info.roots)
         total = self.method.extract_summaries(state.inner, mean.x * info.ranks)
         step = self.method.rate(state.inner)
-        size, columns = state.root.shape
-        if columns < size:
-            near: Mat = self.penalty.prox(total.reshape(columns, size).T, step)
-            return near
-        values, vectors = np.linalg.eigh(square(total))
-        sigma = np.sqrt(np.maximum(values[::-1], 0))
-        shrunk = sigma * self.penalty.factors(sigma, step)
-        factor: Mat = vectors[:, ::-1] * shrunk
+        size, column_count = state.root.shape
+        if column_count < size:
+            models: Mat = self.penalty.prox(total.reshape(column_count, size).T, step)
+            return models
+        eigenvalues, eigenvectors = np.linalg.eigh(square(total))
+        sigma = np.sqrt(np.maximum(eigenvalues[::-1], 0))
+        shrunk_sigma = sigma * self.penalty.factors(sigma, step)
+        factor: Mat = eigenvectors[:, ::-1] * shrunk_sigma
         return factor
 
 
-def _row(local: Vec, models: Mat, root: Mat) -> Vec:
+def _row(local_model: Vec, models: Mat, root: Mat) -> Vec:
     """Return w_t' D^+ w_s / tr D for each of ``models`` (m, d), D = (R R')^(1/2) with the ``root`` R.
 
     Intercepts, the last parameters, are not in D and do not count.
     """
-    local = local[: len(root)]
+    local_model = local_model[: len(root)]
     models = models[:, : len(root)]
     vectors, sigma, _ = np.linalg.svd(root, full_matrices=False)
-    solid = sigma > sigma.max(initial=0.0) * 1e-7  # This finds the rank of W, up to the rounding of a root.
-    if not solid.any():
-        return np.zeros(len(models), local.dtype)
-    axes = vectors[:, solid] / np.sqrt(sigma[solid])
-    row: Vec = models @ axes @ (axes.T @ local) / sigma.sum()
+    is_nonzero = sigma > sigma.max(initial=0.0) * 1e-7  # This finds the numerical rank of W from its root.
+    if not is_nonzero.any():
+        return np.zeros(len(models), local_model.dtype)
+    axes = vectors[:, is_nonzero] / np.sqrt(sigma[is_nonzero])
+    row: Vec = models @ axes @ (axes.T @ local_model) / sigma.sum()
     return row

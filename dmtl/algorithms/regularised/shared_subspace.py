@@ -19,20 +19,20 @@ __all__ = ["SharedSubspace", "State"]
 
 
 class State(NamedTuple):
-    """A task's copy of the subspace, and its model there."""
+    """A task's copy of the common subspace, and its model in that subspace."""
 
     x: Vec
-    """(d,) the model U b"""
+    """The model U b (d,)."""
     basis: Mat
-    """(d, rank) U, orthonormal columns, this rank's copy"""
+    """This rank's copy of the orthonormal basis U (d, rank)."""
     b: Vec
-    """(rank,) the task's coordinates"""
+    """The task's coordinates (rank,)."""
     ahead: Mat
-    """(d, rank) the message: the tracker during the warm-up, then the adapted U"""
+    """The message (d, rank): the tracker during the warm-up, and later U after its gradient step."""
     seen: Mat
-    """(d, rank) c_t c_t'U as the tracker contains it"""
+    """The term c_t c_t'U (d, rank) that was last added to the tracker."""
     c: Vec
-    """(d,) grad f_t(0) on all rows, in double precision"""
+    """The gradient c_t = grad f_t(0) (d,) on all rows, in double precision."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,11 +47,11 @@ class SharedSubspace(Algorithm[State]):
     disagreement of O(mu) between the ranks. The screen computes the sums, column by column, so the method works with
     every screen that does not judge models.
     The first subspace is that of the leading left singular vectors of [c_1 .. c_T], c_t = grad f_t(0), estimated in
-    ``warm_up`` rounds from a matrix that all ranks draw alike: S_t+ = sum_s w_ts S_s + c_t c_t'(U_t+ - U_t), U_t+ the Q
-    of the sum. It need not have converged. With few rows the method may still end in another subspace, in particular on
-    sparse graphs, where ranks agree slowly.
-    Differences from the papers: this first estimate; one exchange per round, where the papers average for longer; and
-    mu, which they compute from the largest singular value of all models.
+    ``warm_up`` rounds from the same random matrix on all ranks: S_t+ = sum_s w_ts S_s + c_t c_t'(U_t+ - U_t), U_t+ the
+    Q of the sum. It need not have converged. With few rows the method may still end in another subspace, in particular
+    on sparse graphs, where ranks agree slowly. Differences from the papers: this first estimate; one exchange per
+    round, where the papers average for longer; and mu, which they compute from the largest singular value of all
+    models.
 
     Message: the columns of Psi, d numbers each, f = rank.
     Kang and Moothedath, "Diffusion-based decentralized federated multi-task representation learning",
@@ -75,12 +75,15 @@ class SharedSubspace(Algorithm[State]):
 
     @property
     def restless(self) -> bool:  # type: ignore[override]
-        """False by default: it draws nothing after its start, and a slow change of the loss is progress, not noise."""
+        """Whether the loss keeps fluctuating. By default it does not, since only the start is random.
+
+        A slow change of the loss is then progress and not noise.
+        """
         return not self.settles
 
     @property
     def least_rounds(self) -> int:
-        """Three times the warm-up."""
+        """The minimum number of rounds: three times the warm-up, and at most 3,000."""
         return 3 * min(self.warm_up, 1000)
 
     def __post_init__(self) -> None:
@@ -94,7 +97,7 @@ class SharedSubspace(Algorithm[State]):
         return self._columns(task), task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start in a subspace that all ranks draw alike, at the model ``x0``."""
+        """Start at the model ``x0``, with a random subspace that is the same on all ranks."""
         basis = _orthonormal(common_basis(x0, self._columns(task), view))
         c = task.grad(np.zeros(task.dim))
         state = State(x0, basis, np.zeros(basis.shape[1], x0.dtype), basis, np.zeros_like(basis), c)
@@ -114,32 +117,33 @@ class SharedSubspace(Algorithm[State]):
         return Payload.OTHER
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Average, then adapt for the next round."""
-        mixed = np.stack([mix(row) for row in range(state.basis.shape[1])], axis=1)
-        state = state._replace(basis=_orthonormal(mixed))
+        """Average the neighbours' matrices, then take a step of the warm-up or a gradient step for the next round."""
+        averages = np.stack([mix(row) for row in range(state.basis.shape[1])], axis=1)
+        state = state._replace(basis=_orthonormal(averages))
         if view.round + 1 < self.warm_up:
-            return self._track_subspace(state, mixed, task)
+            return self._track_subspace(state, averages, task)
         return self._adapt(state, task, view.round + 1)
 
-    def _track_subspace(self, state: State, mixed: Mat, task: Task) -> State:
+    def _track_subspace(self, state: State, averages: Mat, task: Task) -> State:
         """Take one step of the tracked orthogonal iteration; the model is the best one in the current subspace."""
-        now = np.outer(state.c, state.c @ state.basis).astype(mixed.dtype)
-        b = refit(task, state.basis, state.b).astype(mixed.dtype)
-        return State(state.basis @ b, state.basis, b, mixed + (now - state.seen), now, state.c)
+        local_term = np.outer(state.c, state.c @ state.basis).astype(averages.dtype)
+        b = refit(task, state.basis, state.b).astype(averages.dtype)
+        return State(state.basis @ b, state.basis, b, averages + (local_term - state.seen), local_term, state.c)
 
     def _adapt(self, state: State, task: Task, round: int) -> State:
+        """Refit the coordinates, and take a gradient step on the basis that is sent next."""
         basis = state.basis
         b = refit(task, basis, state.b).astype(basis.dtype)
         x = basis @ b
         g = np.outer(task.grad(x), b).astype(basis.dtype)
         return State(x, basis, b, basis - self._rate(b, state.c, task, round) * g, state.seen, state.c)
 
-    def _rate(self, b: Vec, start: Vec, task: Task, round: int) -> float:
+    def _rate(self, b: Vec, initial_gradient: Vec, task: Task, round: int) -> float:
         if self.step_size is not None:
             return rate(self.step_size, round)
         smoothness = cast(Smooth, task).smoothness
-        size = max(float(b @ b), float(start @ start) / smoothness**2)
-        return 1 / (smoothness * size) if size > 0 else 0.0
+        squared_norm = max(float(b @ b), float(initial_gradient @ initial_gradient) / smoothness**2)
+        return 1 / (smoothness * squared_norm) if squared_norm > 0 else 0.0
 
     def _columns(self, task: Task) -> int:
         return min(self.rank, task.dim)
@@ -148,5 +152,5 @@ class SharedSubspace(Algorithm[State]):
 def _orthonormal(psi: Mat) -> Mat:
     """Return the Q of Q R = ``psi`` (d, r) whose R has a positive diagonal, which makes it continuous in ``psi``."""
     q, r = np.linalg.qr(psi)
-    signed: Mat = q * np.where(np.diag(r) < 0, -1, 1).astype(psi.dtype)
-    return signed
+    basis: Mat = q * np.where(np.diag(r) < 0, -1, 1).astype(psi.dtype)
+    return basis

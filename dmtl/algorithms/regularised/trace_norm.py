@@ -47,7 +47,7 @@ class TraceNorm(Screenable, Formed, Scaled):
     error (see 'gradient-tracking').
     form=asynchronous takes the place of the replicated form where messages may be late or lost, or links change. It is
     the method of Baytas et al. with a copy of their server on every rank, and no rank waits. A rank keeps the newest
-    local solution z_s and slope y_s = -grad f_s(z_s) that it has heard of each task, and passes this table on. Its
+    local solution z_s and slope y_s = -grad f_s(z_s) that it has received of each task, and passes this table on. Its
     model w_t is column t of prox(Z + Y / rho), with rho = 4 |Y| / |Z|. Then z_t+ minimises
     f_t(z) + rho/2 |z - w_t + y_t / rho|^2, a step of Douglas-Rachford splitting. Tasks without a Hessian or a proximal
     map take the paper's gradient step. Every fixed point is a minimiser, whatever the delays. The paper proves
@@ -57,11 +57,11 @@ class TraceNorm(Screenable, Formed, Scaled):
     themselves need many --rounds, and can end together by --seconds.
     screened=true, which --screen auto chooses, replaces every form and withstands Byzantine ranks. Ranks relay signed
     records (z, y) in four passes, and take such steps with the other tasks' columns clipped to the median length. The
-    resulting directions are a prior, which a rank's own rows weigh against learning alone. So the models do not
-    minimise the problem above, have no exact rank, and depend little on the strength. See "How it works".
+    resulting directions are a prior, which each rank weighs against learning alone by its local data. So the models do
+    not minimise the problem above, have no exact rank, and depend little on the strength. See "How it works".
 
-    W is 0 from the strength |G|_2 on, G = [grad f_t(0)]_t, intercepts being free. A strength such as 5% is relative to
-    that.
+    W is 0 if the strength is at least |G|_2, with G = [grad f_t(0)]_t, intercepts being free. A strength such as 5% is
+    relative to that value.
 
     Message: replicated: the upper triangle of the average in progress and the restart criterion, d (d + 1) / 2 + 1,
     f = 1; lifted: the upper triangle of D, d (d + 1) / 2, f = 1; factorised: the columns of U and of its tracker,
@@ -82,7 +82,7 @@ class TraceNorm(Screenable, Formed, Scaled):
     solver: Solver = "auto"
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
     screened: bool = False
-    """relay signed models, clip them and let own rows weigh them, as --screen auto does"""
+    """relay signed models, clip them and weigh them by the local data, as --screen auto does"""
 
     forms: ClassVar[tuple[str, ...]] = ("replicated", "lifted", "factorised", "asynchronous")
     needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.SMOOTH

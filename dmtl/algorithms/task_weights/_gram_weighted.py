@@ -1,7 +1,8 @@
 """One model for all tasks, with task weights from the inner products of the gradients, which all ranks know.
 
-A method is a function from the Gram matrix to weights. Sketches of the gradients reach all ranks, so that these compute
-the same matrix, bit for bit, and the same weights; the weighted sum of the gradients is an exact average.
+Each such method is defined by a function from the Gram matrix to weights. Sketches of the gradients reach all ranks, so
+that these compute the same matrix, bit for bit, and the same weights; the weighted sum of the gradients is an exact
+average.
 """
 
 from __future__ import annotations
@@ -26,52 +27,52 @@ from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 __all__ = ["GramWeighted", "State", "Weigh", "check_weighted"]
 
 Weigh = Callable[[Mat], Vec]
-"""from the inner products (T, T) of the tasks' gradients to their weights (T,)"""
+"""A function from the Gram matrix (T, T) of the tasks' gradients to the task weights (T,)."""
 
 FLOOD, AVERAGE, VOTE = range(3)
-"""what messages contain: the table of sketches, the direction, or the smallest slope along it"""
+"""The stages of a step, whose messages hold the table of sketches, the direction, or the smallest slope along it."""
 
 
 class State(NamedTuple):
-    """The common model, this task's gradient there, and the exchange in progress."""
+    """The common model, this task's gradient at that model, and the exchange in progress."""
 
     x: Vec
-    """(d,) the model, the same on all ranks up to rounding"""
+    """The model (d,), which is the same on all ranks up to rounding."""
     g: Vec
-    """(d,) grad f_t(x) / c_t"""
+    """The scaled gradient grad f_t(x) / c_t (d,)."""
     scale: float
-    """the divisor of g in sketches"""
+    """The number by which g is divided before it is sketched."""
     unit: float
-    """c_t, by which g has been divided already"""
+    """The unit c_t of the task's loss, by which g has been divided already."""
     stage: int
-    """FLOOD, AVERAGE or VOTE"""
+    """The current stage: FLOOD, AVERAGE or VOTE."""
     done: int
-    """rounds completed in this stage"""
+    """The number of rounds completed in this stage."""
     message: Vec
-    """(q,) the vector that is sent, with zeros at its end"""
+    """The vector (q,) that is sent, padded with zeros."""
     gram: Mat
-    """(T, T) inner products of the sketches of this step so far"""
+    """The Gram matrix (T, T), summed over the sketches of this step so far."""
     sketches: int
-    """number of these sketches"""
+    """The number of sketches taken in this step."""
     first: int
-    """the round in which the first of them was taken"""
+    """The round in which the first sketch of this step was taken."""
     direction: Vec
-    """(d,) sum_t alpha_t g_t, once it has been averaged"""
+    """The direction sum_t alpha_t g_t (d,), once it has been averaged."""
     constant: float
-    """the largest Lipschitz constant so far"""
+    """The largest Lipschitz constant so far."""
     alpha: Vec
-    """(T,) the last weights"""
+    """The last task weights (T,)."""
     length: float
-    """length of the last direction; infinite before the first step"""
+    """The length of the last direction. It is infinite before the first step."""
     common: bool
-    """whether the last step was found to be a descent direction of all tasks"""
+    """Whether the last step was found to be a descent direction of all tasks."""
     steps: int
     solved: bool = False
-    """whether the local task is so near its minimum that it does not count in this step"""
+    """Whether the local task is so near its minimum that it is ignored in this step."""
 
 
 def _whole(task: Task) -> slice:
-    """Return the place of all parameters."""
+    """Return the slice of all parameters of the task."""
     return slice(0, task.dim)
 
 
@@ -79,36 +80,36 @@ def _whole(task: Task) -> slice:
 class GramWeighted(Algorithm[State]):
     """Descent along sum_t alpha_t g_t, with weights from the Gram matrix: 'mgda' and all methods like 'upgrad'.
 
-    With ``relative`` the methods see h_t = g_t / c_t, with the unit c_t of the task's loss: a loss that is multiplied
-    by a number changes nothing. See ``units`` and ``towards_mean``.
+    With ``relative`` the methods see h_t = g_t / c_t, with the unit c_t of the task's loss: multiplying a loss by a
+    constant changes nothing. See ``units`` and ``towards_mean``.
     """
 
     step_size: Schedule | None
     m: int
-    """length of a sketch"""
+    """The length of a sketch."""
     weigh: Weigh
     info: GraphInfo = field(repr=False)
     relative: bool = True
-    """whether losses count relative to those of parameters 0, and the direction has a length by ``towards_mean``"""
+    """Whether each loss is relative to its value at the model 0, and ``towards_mean`` scales the direction."""
     most: int = 1
-    """most sketches in a step"""
+    """The maximum number of sketches in a step."""
     vote: bool = False
-    """whether to check that a direction is one of descent for all tasks"""
+    """Whether to check that a direction is a descent direction of all tasks."""
     part: Callable[[Task], slice] = field(default=_whole, repr=False)
-    """the parameters whose gradients determine the task weights"""
+    """A function that returns the slice of the parameters whose gradients determine the task weights."""
     normalise: str = "none"
     published: bool = False
-    """whether to use the weights of the scaled gradients for the gradients"""
+    """Whether to apply the weights of the normalised gradients to the raw gradients, as the published code does."""
     smooth: float = 0.0
-    """share of the last weights in the next"""
+    """The smoothing factor, which is the fraction of the last weights that the next weights keep."""
     tolerance: float = 0.0
-    """share of the longest gradient below which a task counts as solved and has the weight 0"""
+    """The fraction of the longest gradient below which a task counts as solved and has the weight 0."""
 
     needs: ClassVar[Needs] = Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.STATIC
 
     @property
     def restless(self) -> bool:  # type: ignore[override]
-        """Whether its models never come to rest: those of 'mgda' zigzag near a Pareto stationary point."""
+        """Whether the models keep fluctuating, as those of 'mgda' zigzag near a Pareto stationary point."""
         return not self.relative
 
     def message_shape(self, task: Task) -> tuple[int, int]:
@@ -121,8 +122,10 @@ class GramWeighted(Algorithm[State]):
         message = np.zeros(self.message_shape(task)[1] - 1, x0.dtype)
         alpha, gram = np.full(ranks, 1 / ranks), np.zeros((ranks, ranks))
         g, scale = self._slope(x0, unit, task, view, 0)
-        constant = local_constant(self.step_size, task, x0, unit)
-        state = State(x0, g, scale, unit, FLOOD, 0, message, gram, 0, view.round, g, constant, alpha, np.inf, False, 0)
+        lipschitz_constant = local_constant(self.step_size, task, x0, unit)
+        state = State(
+            x0, g, scale, unit, FLOOD, 0, message, gram, 0, view.round, g, lipschitz_constant, alpha, np.inf, False, 0
+        )
         return self._next_sketch(state, task, view)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -139,9 +142,9 @@ class GramWeighted(Algorithm[State]):
             if not self.vote:
                 return self._move(state, task, view)
         if state.stage == VOTE and state.done >= self.info.diameter:
-            down = float(state.message[0]) <= 0
-            if down or state.sketches >= min(self.most, -(-padded(self._size(task)) // self._width(task))):
-                return self._move(state._replace(common=down), task, view)
+            is_common_descent = float(state.message[0]) <= 0
+            if is_common_descent or state.sketches >= min(self.most, -(-padded(self._size(task)) // self._width(task))):
+                return self._move(state._replace(common=is_common_descent), task, view)
             return self._next_sketch(state, task, view)
         return state
 
@@ -155,7 +158,7 @@ class GramWeighted(Algorithm[State]):
         return {**metrics, "common": state.common} if self.vote else metrics
 
     def _slope(self, x: Vec, unit: float, task: Task, view: View, round_offset: int) -> Slope:
-        """Return the local gradient over the unit, and its scale."""
+        """Return the local gradient, divided by ``unit`` if losses are relative, and its normaliser."""
         g, scale = slope(self.normalise, x, self.part(task), task, view, round_offset)
         return Slope(g / g.dtype.type(unit) if self.relative else g, scale)
 
@@ -168,17 +171,21 @@ class GramWeighted(Algorithm[State]):
 
     def _exchange(self, state: State, inbox: Inbox, task: Task) -> State:
         """Return the state after one round of messages."""
-        messages, valid = inbox.messages[:, 0], inbox.valid
-        constant, message, received = largest(state.constant, messages[:, -1], valid), state.message, messages[:, :-1]
+        messages, is_valid = inbox.messages[:, 0], inbox.valid
+        lipschitz_constant, message, payloads = (
+            largest(state.constant, messages[:, -1], is_valid),
+            state.message,
+            messages[:, :-1],
+        )
         if state.stage == AVERAGE and state.done < len(self.info.roots):
-            message = Averaging(message, state.done).updated(received, valid, self.info.roots).x
+            message = Averaging(message, state.done).updated(payloads, is_valid, self.info.roots).x
         elif state.stage == FLOOD:
             size = self.info.ranks * (2 + self._width(task))
             rows = message[:size].reshape(self.info.ranks, -1)
-            message = np.append(merged(rows, received[:, :size], valid), message[size:])
+            message = np.append(merged(rows, payloads[:, :size], is_valid), message[size:])
         elif state.stage == VOTE:
-            message = Largest(message).updated(received, valid).x
-        return state._replace(constant=constant, message=message, done=state.done + 1)
+            message = Largest(message).updated(payloads, is_valid).x
+        return state._replace(constant=lipschitz_constant, message=message, done=state.done + 1)
 
     def _next_sketch(self, state: State, task: Task, view: View) -> State:
         """Start to flood the next sketch of the local gradient."""
@@ -197,34 +204,36 @@ class GramWeighted(Algorithm[State]):
         if self.relative and not state.steps:
             state, gram = self._in_units(state, gram, scales, task, view)
         lengths = np.sqrt(np.maximum(np.diag(gram), 0)) * (1.0 if self.relative else scales)
-        counts = lengths >= self.tolerance * lengths.max()
+        is_active = lengths >= self.tolerance * lengths.max()
         alpha: Vec = np.zeros(ranks)
-        alpha[counts] = _weights(self.weigh, gram[np.ix_(counts, counts)].tobytes(), int(counts.sum()))
-        state = state._replace(solved=not counts[view.rank])
+        alpha[is_active] = _weights(self.weigh, gram[np.ix_(is_active, is_active)].tobytes(), int(is_active.sum()))
+        state = state._replace(solved=not is_active[view.rank])
         if self.relative:
             alpha = towards_mean(alpha, gram)
         elif not self.published:
             alpha = rescaled(alpha, scales)
         alpha = self.smooth * state.alpha + (1 - self.smooth) * alpha
-        scaled = state.g * state.x.dtype.type(ranks * alpha[view.rank])
-        return state._replace(stage=AVERAGE, done=0, message=_pad(state.message, scaled), gram=gram, alpha=alpha)
+        weighted_gradient = state.g * state.x.dtype.type(ranks * alpha[view.rank])
+        return state._replace(
+            stage=AVERAGE, done=0, message=_pad(state.message, weighted_gradient), gram=gram, alpha=alpha
+        )
 
     def _in_units(self, state: State, gram: Mat, losses: Vec, task: Task, view: View) -> tuple[State, Mat]:
-        """Return the state and the Gram matrix in the units of all tasks, which all ranks now know."""
+        """Return the state and the Gram matrix, rescaled to the final units of the losses, which all ranks now know."""
         ratios = losses / units(losses, np.diag(gram))
         ratio = float(ratios[view.rank])
         unit = state.unit / ratio
-        # The largest constant travels again; the average takes at least as many rounds as that needs.
-        constant = local_constant(self.step_size, task, state.x, unit)
-        state = state._replace(g=state.g * state.g.dtype.type(ratio), unit=unit, constant=constant)
+        # The largest Lipschitz constant is flooded again, which takes no more rounds than the average does.
+        lipschitz_constant = local_constant(self.step_size, task, state.x, unit)
+        state = state._replace(g=state.g * state.g.dtype.type(ratio), unit=unit, constant=lipschitz_constant)
         return state, gram * np.outer(ratios, ratios)
 
     def _keep_direction(self, state: State) -> State:
         """Keep the averaged direction, and start to find the smallest slope along it."""
         direction = state.message[: len(state.x)].copy()
-        g = direction if state.solved else state.g  # who does not count has no objection
-        up = np.array([-(g.astype(np.float64) @ direction)], state.x.dtype)
-        return state._replace(stage=VOTE, done=0, message=_pad(state.message, up), direction=direction)
+        g = direction if state.solved else state.g  # A solved task never vetoes the direction.
+        negative_slope = np.array([-(g.astype(np.float64) @ direction)], state.x.dtype)
+        return state._replace(stage=VOTE, done=0, message=_pad(state.message, negative_slope), direction=direction)
 
     def _move(self, state: State, task: Task, view: View) -> State:
         """Take a step along the direction, and start the next one."""
@@ -233,8 +242,8 @@ class GramWeighted(Algorithm[State]):
         length = float(np.linalg.norm(state.direction))
         g, scale = self._slope(x, state.unit, task, view, 1)
         state = state._replace(x=x, g=g, scale=scale, length=length, steps=state.steps + 1)
-        fresh = state._replace(gram=np.zeros_like(state.gram), sketches=0, first=view.round + 1)
-        return self._next_sketch(fresh, task, view)
+        next_state = state._replace(gram=np.zeros_like(state.gram), sketches=0, first=view.round + 1)
+        return self._next_sketch(next_state, task, view)
 
 
 def check_weighted(method: str, step_size: Schedule | None, m: int) -> None:
@@ -245,12 +254,15 @@ def check_weighted(method: str, step_size: Schedule | None, m: int) -> None:
 
 @lru_cache(maxsize=1)
 def _weights(weigh: Weigh, gram: bytes, ranks: int) -> Vec:
-    """Return the weights (T,) by ``weigh``; ranks in one process ask for the same ones, one after the other."""
+    """Return the weights (T,) that ``weigh`` gives for the bytes of a Gram matrix.
+
+    The result is cached, because the ranks of a process ask for the same weights one after the other.
+    """
     return weigh(np.frombuffer(gram).reshape(ranks, ranks))
 
 
-def _pad(like: Vec, part: Vec) -> Vec:
-    """Return ``part`` with zeros behind it, as long as ``like`` (q,)."""
-    filled = np.zeros_like(like)
-    filled[: len(part)] = part
-    return filled
+def _pad(template: Vec, part: Vec) -> Vec:
+    """Return ``part`` padded with trailing zeros to the length of ``template`` (q,)."""
+    padded_vector = np.zeros_like(template)
+    padded_vector[: len(part)] = part
+    return padded_vector

@@ -21,36 +21,36 @@ __all__ = ["ExactMGDA", "State"]
 
 
 class State(NamedTuple):
-    """The common model, this task's gradient there, and the gradients that all ranks know."""
+    """The common model, this task's gradient at that model, and the gradients that all ranks know."""
 
     x: Vec
-    """(d,) the model, the same bits on all ranks"""
+    """The model (d,), which is bitwise equal on all ranks."""
     g: Vec
-    """(d,) grad f_t(x) over its scale c_t"""
+    """The gradient grad f_t(x) (d,), divided by its normaliser ``scale``."""
     scale: float
-    """c_t"""
+    """The normaliser c_t of the gradient."""
     senders: NDArray[np.int64]
-    """(c,) the ranks whose gradients are known"""
+    """The ranks (c,) whose gradients are known to all ranks."""
     gradients: Mat
-    """(c, d) these gradients"""
+    """The normalised gradients (c, d) of the ``senders``."""
     scales: Vec
-    """(c,) their divisors"""
+    """The normalisers (c,) of the ``senders``."""
     shortest: Vec
-    """(d,) their shortest convex combination; 0 before there is one"""
+    """The shortest convex combination (d,) of the known gradients, or 0 before any is known."""
     least: Least
-    """the next one in progress: <g, shortest>, or |g|^2 at first, its rank, and the gradient"""
+    """The search for the next gradient: the least <g, shortest> (at first a length), its rank and its gradient."""
     constant: float
-    """the largest Lipschitz constant so far"""
+    """The largest Lipschitz constant so far."""
     alpha: Vec
-    """(T,) the weights of the last step"""
+    """The task weights (T,) of the last step."""
     length: float
-    """length of the last direction; infinite before the first step"""
+    """The length of the last direction. It is infinite before the first step."""
     steps: int
 
 
 @dataclass(frozen=True, slots=True)
 class ExactMGDA(Algorithm[State]):
-    """'mgda' with form=exact."""
+    """The algorithm of 'mgda' with form=exact."""
 
     step_size: Schedule | None
     normalise: str
@@ -68,25 +68,25 @@ class ExactMGDA(Algorithm[State]):
         """Start at ``x0``, which is the same on all ranks."""
         g, scale = self._slope(x0, task, view, 0)
         alpha = np.full(self.info.ranks, 1 / self.info.ranks)
-        none = np.zeros(0, np.int64), np.zeros((0, len(x0)), x0.dtype), np.zeros(0), np.zeros_like(x0)
-        constant = local_constant(self.step_size, task, x0)
-        return State(x0, g, scale, *none, self._first(g, scale, view), constant, alpha, np.inf, 0)
+        empty_fields = np.zeros(0, np.int64), np.zeros((0, len(x0)), x0.dtype), np.zeros(0), np.zeros_like(x0)
+        lipschitz_constant = local_constant(self.step_size, task, x0)
+        return State(x0, g, scale, *empty_fields, self._first(g, scale, view), lipschitz_constant, alpha, np.inf, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the smallest slope so far with its gradient, and the largest Lipschitz constant."""
         return (np.append(state.least.x, state.x.dtype.type(state.constant)),)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take one round of the flood; after its last round add the gradient, or move if it changes nothing."""
-        messages, valid = inbox.messages[:, 0], inbox.valid
-        state = state._replace(constant=largest(state.constant, messages[:, -1], valid))
+        """Take one round of the flood. After its last round add the new gradient, and step if no other is needed."""
+        messages, is_valid = inbox.messages[:, 0], inbox.valid
+        state = state._replace(constant=largest(state.constant, messages[:, -1], is_valid))
         if not state.least.complete(self.info.diameter):
-            state = state._replace(least=state.least.updated(messages[:, :-1], valid))
+            state = state._replace(least=state.least.updated(messages[:, :-1], is_valid))
         if not state.least.complete(self.info.diameter):
             return state
-        known = len(state.senders)
+        known_count = len(state.senders)
         state = self._add_gradient(state, view)
-        if known < len(state.senders) < self.info.ranks:
+        if known_count < len(state.senders) < self.info.ranks:
             return state
         return self._move(state, task, view)
 
@@ -99,11 +99,12 @@ class ExactMGDA(Algorithm[State]):
         return {"weights": state.alpha, "length": state.length, "steps": state.steps}
 
     def _slope(self, x: Vec, task: Task, view: View, round_offset: int) -> tuple[Vec, float]:
-        """Return the local gradient over its scale, and the scale."""
+        """Return the local gradient divided by its normaliser, and the normaliser."""
         g, scale = slope(self.normalise, x, slice(0, len(x)), task, view, round_offset)
         return g / g.dtype.type(scale), scale
 
     def _first(self, g: Vec, scale: float, view: View) -> Least:
+        """Start the search for the first gradient of a step: the longest one, or the shortest without a tolerance."""
         length = float(np.linalg.norm(g.astype(np.float64)))
         # With a tolerance the longest gradient comes first, because all ranks compare theirs with it.
         value = -length * scale if self.tolerance else length
@@ -118,23 +119,23 @@ class ExactMGDA(Algorithm[State]):
         scale = float(state.least.x[-1])
         scales = np.append(state.scales, scale if scale > 0 else 1.0)
         senders = np.append(state.senders, rank)
-        _, shortest = closest(gradients)
-        state = state._replace(senders=senders, gradients=gradients, scales=scales, shortest=shortest)
-        g = shortest if self._is_solved(state) else state.g  # which does not change the shortest combination
-        along = float(g.astype(np.float64) @ shortest)
-        return state._replace(least=Least.start(along, view.rank, np.append(g, g.dtype.type(state.scale))))
+        _, min_norm_point = closest(gradients)
+        state = state._replace(senders=senders, gradients=gradients, scales=scales, shortest=min_norm_point)
+        g = min_norm_point if self._is_solved(state) else state.g  # A solved task does not change the combination.
+        inner_product = float(g.astype(np.float64) @ min_norm_point)
+        return state._replace(least=Least.start(inner_product, view.rank, np.append(g, g.dtype.type(state.scale))))
 
     def _is_solved(self, state: State) -> bool:
-        """Return whether the local task is so near its minimum that it does not count in this step."""
-        length, longest = np.linalg.norm(state.g), np.linalg.norm(state.gradients[0])
-        return bool(length * state.scale < self.tolerance * longest * state.scales[0])
+        """Return whether the local task is so near its minimum that it is ignored in this step."""
+        length, max_length = np.linalg.norm(state.g), np.linalg.norm(state.gradients[0])
+        return bool(length * state.scale < self.tolerance * max_length * state.scales[0])
 
     def _shortens(self, state: State) -> bool:
         """Return whether the smallest slope is below the squared shortest combination, by more than rounding."""
         g, u = state.least.x[2:-1].astype(np.float64), state.shortest.astype(np.float64)
         rounding = 16 * float(np.finfo(state.x.dtype).eps) * float(np.linalg.norm(g))
-        longest = float(np.linalg.norm(state.gradients.astype(np.float64), axis=1).max())
-        return bool(g @ u < u @ u - rounding * longest)
+        max_length = float(np.linalg.norm(state.gradients.astype(np.float64), axis=1).max())
+        return bool(g @ u < u @ u - rounding * max_length)
 
     def _move(self, state: State, task: Task, view: View) -> State:
         """Take a step along the direction, and start the next one."""

@@ -17,21 +17,21 @@ __all__ = ["NeighbourhoodMGDA", "State"]
 
 
 class State(NamedTuple):
-    """Model, gradient, and the weights of the last step."""
+    """The model, its gradient, and the weights of the last step."""
 
     x: Vec
-    """(d,)"""
+    """The model (d,)."""
     g: Vec
-    """(d,) grad f_t(x), which is sent with the model"""
+    """The gradient grad f_t(x) (d,), which is sent with the model."""
     alpha: Vec
-    """(1 + k,) weights of the local and the neighbours' gradients in the last step"""
+    """The weights (1 + k,) of the local and the neighbours' gradients in the last step."""
     length: float
-    """length of the last direction; infinite before the first step"""
+    """The length of the last direction. It is infinite before the first step."""
 
 
 @dataclass(frozen=True, slots=True)
 class NeighbourhoodMGDA(Algorithm[State]):
-    """'mgda' with form=neighbourhood."""
+    """The algorithm of 'mgda' with form=neighbourhood."""
 
     step_size: Schedule | None
     clip: float | None = None
@@ -42,7 +42,7 @@ class NeighbourhoodMGDA(Algorithm[State]):
     _screens_only_models: ClassVar[bool] = True
 
     def exposure(self) -> str:
-        """Return what false gradients do: they bound the direction and can stop it, unless there is a clip."""
+        """Return a warning that false gradients can stop the descent, or an empty string if ``clip`` is set."""
         if self.clip is not None:
             return ""
         return (
@@ -66,9 +66,9 @@ class NeighbourhoodMGDA(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the models, and take a step along the shortest convex combination of the gradients."""
-        there = np.append(True, inbox.valid)
-        alpha = np.zeros(len(there))
-        alpha[there], direction = closest(np.concatenate((state.g[None], inbox.messages[:, 1]))[there])
+        is_present = np.append(True, inbox.valid)
+        alpha = np.zeros(len(is_present))
+        alpha[is_present], direction = closest(np.concatenate((state.g[None], inbox.messages[:, 1]))[is_present])
         if self.clip is not None:
             direction = state.g + into_ball(direction - state.g, self.clip * float(np.linalg.norm(state.g)))
         x = mix() - state.x.dtype.type(step_size(self.step_size, view.round, task)) * direction

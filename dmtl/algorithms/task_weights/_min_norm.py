@@ -9,7 +9,7 @@ from dmtl.core.types import Mat, Vec
 __all__ = ["closest", "cosines", "min_norm", "pair"]
 
 _ROUNDING = 16 * float(np.finfo(np.float64).eps)
-"""slopes that differ by less, relative to the lengths of their factors, count as equal"""
+"""Inner products count as equal if they differ by less than this, relative to the lengths of their factors."""
 
 
 def min_norm(gram: Mat) -> Vec:
@@ -17,8 +17,8 @@ def min_norm(gram: Mat) -> Vec:
 
     Wolfe's method: minimise over the affine hull of some of the vectors; if a weight is negative there, move towards
     that point until a weight is 0 and drop its vector; otherwise add the vector with the smallest slope. It ends after
-    finitely many steps at the exact minimum, <g_t, u> >= |u|^2 for all t, up to rounding. Computed in double precision;
-    equal inputs give equal bits.
+    finitely many steps at the exact minimum, <g_t, u> >= |u|^2 for all t, up to rounding. The computation uses double
+    precision, and equal inputs give bitwise equal results.
 
     Wolfe, "Finding the nearest point in a polytope", Mathematical Programming 11, 1976.
     """
@@ -30,71 +30,77 @@ def min_norm(gram: Mat) -> Vec:
     alpha[int(lengths.argmin())] = 1.0
     for _ in range(50 * len(gram)):
         slopes = gram @ alpha
-        low = int((slopes - alpha @ slopes).argmin())
-        if alpha[low] > 0 or slopes[low] >= alpha @ slopes - _ROUNDING * lengths[low] * (alpha @ lengths):
+        entering_index = int((slopes - alpha @ slopes).argmin())
+        if alpha[entering_index] > 0 or slopes[entering_index] >= alpha @ slopes - _ROUNDING * lengths[
+            entering_index
+        ] * (alpha @ lengths):
             break
-        after = _with_vector(gram, alpha, low)
-        if not after @ gram @ after < alpha @ slopes:  # no progress but rounding
+        new_alpha = _with_vector(gram, alpha, entering_index)
+        if not new_alpha @ gram @ new_alpha < alpha @ slopes:  # Any progress is within rounding.
             break
-        alpha = after
+        alpha = new_alpha
     return alpha
 
 
 def pair(gram: Mat) -> Vec:
-    """Return ``min_norm`` of two vectors: g_1 weighs c = <g_2 - g_1, g_2> / |g_1 - g_2|^2, clipped to [0, 1]."""
-    square = float(gram[0, 0] - 2 * gram[0, 1] + gram[1, 1])
-    c = min(max(float(gram[1, 1] - gram[0, 1]) / square, 0.0), 1.0) if square > 0 else 0.5
+    """Return ``min_norm`` of two vectors. The weight of g_1 is <g_2 - g_1, g_2> / |g_1 - g_2|^2, clipped to [0, 1]."""
+    squared_distance = float(gram[0, 0] - 2 * gram[0, 1] + gram[1, 1])
+    c = min(max(float(gram[1, 1] - gram[0, 1]) / squared_distance, 0.0), 1.0) if squared_distance > 0 else 0.5
     return np.array([c, 1 - c])
 
 
 def closest(vectors: Mat) -> tuple[Vec, Vec]:
     """Return the weights (T,), in double precision, and the shortest convex combination (d,) of ``vectors`` (T, d)."""
-    exact = vectors.astype(np.float64)
-    alpha = min_norm(exact @ exact.T)
-    shortest: Vec = (alpha @ exact).astype(vectors.dtype)
-    return alpha, shortest
+    double_vectors = vectors.astype(np.float64)
+    alpha = min_norm(double_vectors @ double_vectors.T)
+    combination: Vec = (alpha @ double_vectors).astype(vectors.dtype)
+    return alpha, combination
 
 
 def cosines(gram: Mat) -> tuple[Mat, Vec]:
-    """Return the inner products (T, T) of the vectors at length 1, and their lengths (T,).
+    """Return the cosine similarities (T, T) and the lengths (T,) of the vectors with the Gram matrix ``gram``.
 
-    A vector 0 counts as one of length 1 that is orthogonal to all others.
+    A zero vector counts as one of length 1 that is orthogonal to all others.
     """
     lengths = np.sqrt(np.maximum(np.diag(gram), 0))
     lengths = np.where(lengths > 0, lengths, 1.0)
-    near = gram / np.outer(lengths, lengths)
-    np.fill_diagonal(near, 1.0)
-    return near, lengths
+    similarities = gram / np.outer(lengths, lengths)
+    np.fill_diagonal(similarities, 1.0)
+    return similarities, lengths
 
 
-def _with_vector(gram: Mat, alpha: Vec, low: int) -> Vec:
-    """Return the weights after adding the vector ``low`` and dropping those whose weights reach 0."""
-    inside = alpha > 0
-    inside[low] = True
+def _with_vector(gram: Mat, alpha: Vec, entering_index: int) -> Vec:
+    """Return the weights after adding the vector at ``entering_index`` and dropping those whose weights reach 0."""
+    is_active = alpha > 0
+    is_active[entering_index] = True
     while True:
-        goal = np.zeros_like(alpha)
-        goal[inside] = _affine(gram[np.ix_(inside, inside)])
-        wrong = inside & (goal <= 0)
-        if not wrong.any():
-            return goal
-        share = float((alpha[wrong] / (alpha[wrong] - goal[wrong])).min()) if (alpha[wrong] > 0).all() else 0.0
-        alpha = np.maximum((1 - share) * alpha + share * goal, 0)
-        out = wrong & (alpha <= _ROUNDING)
-        alpha[out] = 0
+        affine_weights = np.zeros_like(alpha)
+        affine_weights[is_active] = _affine(gram[np.ix_(is_active, is_active)])
+        is_infeasible = is_active & (affine_weights <= 0)
+        if not is_infeasible.any():
+            return affine_weights
+        step_length = (
+            float((alpha[is_infeasible] / (alpha[is_infeasible] - affine_weights[is_infeasible])).min())
+            if (alpha[is_infeasible] > 0).all()
+            else 0.0
+        )
+        alpha = np.maximum((1 - step_length) * alpha + step_length * affine_weights, 0)
+        is_dropped = is_infeasible & (alpha <= _ROUNDING)
+        alpha[is_dropped] = 0
         alpha /= alpha.sum()
-        inside &= ~out
-        if not out.any():
+        is_active &= ~is_dropped
+        if not is_dropped.any():
             return alpha
 
 
 def _affine(gram: Mat) -> Vec:
     """Return argmin |sum_t a_t g_t| over a with sum 1, of any sign: a solution of (gram + s 11') a = 1, scaled."""
     scale = float(np.diag(gram).max()) or 1.0
-    bordered = gram / scale + 1.0
+    shifted_gram = gram / scale + 1.0
     ones = np.ones(len(gram))
     try:
-        solution: Vec = np.linalg.solve(bordered, ones)
-    except np.linalg.LinAlgError:  # the vectors are affinely dependent
-        solution = np.linalg.lstsq(bordered, ones)[0]
+        solution: Vec = np.linalg.solve(shifted_gram, ones)
+    except np.linalg.LinAlgError:  # The vectors are affinely dependent.
+        solution = np.linalg.lstsq(shifted_gram, ones)[0]
     weights: Vec = solution / solution.sum()
     return weights

@@ -1,4 +1,4 @@
-"""Divisors of gradients and lengths of directions, so that the scale of a loss does not decide on task weights."""
+"""Normalisers of gradients and directions, so that the scale of a loss does not determine the task weights."""
 
 from __future__ import annotations
 
@@ -22,20 +22,22 @@ __all__ = [
 ]
 
 Normalise = Literal["none", "l2", "loss", "loss+"]
-"""1, the gradient's length, the loss, or the product of both"""
+"""The divisor of a gradient: 1, the gradient's length, the loss, or the product of length and loss."""
 
 STEEPEST = 10.0
-"""largest squared length of a gradient at the start, in units of its loss, as a multiple of the median; and largest
-Lipschitz constant in these units"""
+"""The limit on a task's squared initial gradient and on its Lipschitz constant, as a multiple of the tasks' median.
+
+Both quantities are measured in units of the task's loss.
+"""
 
 
 class Slope(NamedTuple):
     """A task's gradient and its divisor."""
 
     g: Vec
-    """(d,)"""
+    """The gradient (d,)."""
     scale: float
-    """c, in the precision of messages"""
+    """The divisor c, rounded to the precision of messages."""
 
 
 def check_normalise(method: str, normalise: str) -> None:
@@ -45,9 +47,9 @@ def check_normalise(method: str, normalise: str) -> None:
 
 
 def slope(normalise: str, x: Vec, part: slice, task: Task, view: View, round_offset: int) -> Slope:
-    """Return the gradient at ``x`` (d,), on the batch ``round_offset`` rounds later, and its divisor.
+    """Return the gradient at ``x`` (d,), on the mini-batch ``round_offset`` rounds later, and its divisor.
 
-    The length is that of the ``part`` from which task weights are computed.
+    The length in the divisor is that of the gradient's slice ``part``, from which task weights are computed.
     """
     loss = task.loss(x, view.batch(round_offset)) if normalise in ("loss", "loss+") else 1.0
     g = task.grad(x, view.batch(round_offset))
@@ -57,38 +59,39 @@ def slope(normalise: str, x: Vec, part: slice, task: Task, view: View, round_off
 
 
 def rescaled(alpha: Vec, scales: Vec) -> Vec:
-    """Return the weights (T,) of the gradients, with sum 1, from those of the gradients over ``scales`` (T,)."""
+    """Convert the weights ``alpha`` of gradients divided by ``scales`` (T,) to weights of raw gradients with sum 1."""
     weights = alpha / scales
-    normalised: Vec = weights / weights.sum()
-    return normalised
+    normalised_weights: Vec = weights / weights.sum()
+    return normalised_weights
 
 
 def null_loss(task: Task) -> float:
-    """Return the loss of parameters 0, by which others are measured; 1 where that is no measure."""
+    """Return the loss of the model 0, which is the unit of other losses, or 1 if it is not positive and finite."""
     loss = float(task.loss(np.zeros(task.dim)))
     return loss if loss > 0 and np.isfinite(loss) else 1.0
 
 
 def units(losses: Vec, squares: Vec) -> Vec:
-    """Return the units (T,) of the tasks' losses, with harmonic mean 1, from those of parameters 0.
+    """Return the units (T,) of the tasks' losses, with harmonic mean 1, from the ``losses`` of the model 0.
 
-    ``squares`` (T,) are the squared lengths of the first gradients over these ``losses``. A task of one row whose
-    target happens to be nearly 0 has a tiny loss there. In units of it the task would outweigh all others, and steps
-    would be so short that nobody learns. So a task whose gradient is far longer than most has a larger unit.
+    ``squares`` (T,) are the squared lengths of the first gradients divided by these ``losses``. A task of one row whose
+    target happens to be nearly 0 has a tiny loss at the model 0. In units of that loss the task would outweigh all
+    others, and steps would be so short that no task learns. So a task whose gradient is far longer than most has a
+    larger unit.
     """
-    typical = float(np.median(squares))
-    raw_units = losses * np.maximum(1.0, squares / (STEEPEST * typical)) if typical > 0 else losses
-    scaled: Vec = raw_units * np.mean(1 / raw_units)
-    return scaled
+    median_square = float(np.median(squares))
+    raw_units = losses * np.maximum(1.0, squares / (STEEPEST * median_square)) if median_square > 0 else losses
+    loss_units: Vec = raw_units * np.mean(1 / raw_units)
+    return loss_units
 
 
 def towards_mean(alpha: Vec, gram: Mat) -> Vec:
-    """Return the weights times a number, so that the direction u has the length of the mean gradient's part along it.
+    """Scale the weights so that their direction u has the length of the mean gradient's projection on u.
 
     ``gram`` (T, T) are the inner products of the gradients g_t. Then <g, u> = |u|^2 for their mean g. So with a step of
     1 / L the mean loss falls by at least |u|^2 / (2 L), whatever the lengths that a method gives to directions.
     """
     slopes = gram @ alpha
-    square = float(alpha @ slopes)
-    scaled: Vec = alpha * (max(float(slopes.mean()), 0.0) / square if square > 0 else 0.0)
-    return scaled
+    squared_length = float(alpha @ slopes)
+    weights: Vec = alpha * (max(float(slopes.mean()), 0.0) / squared_length if squared_length > 0 else 0.0)
+    return weights

@@ -14,7 +14,7 @@ from dmtl.core.types import Mask, Mat, Vec, View
 __all__ = ["Table", "merged", "padded", "sketch", "table", "table_products"]
 
 Table = NDArray[np.floating[Any]]
-"""(T, 1 + m) a row per task: 1 where its numbers are known, else 0, and the numbers"""
+"""A table (T, 1 + m) with one row per task: a flag that is 1 if the row is known and else 0, then its m numbers."""
 
 
 def padded(d: int) -> int:
@@ -22,30 +22,30 @@ def padded(d: int) -> int:
     return 1 << max(d - 1, 0).bit_length()
 
 
-def sketch(g: Vec, m: int, number: int, view: View, first: int) -> Vec:
-    """Return the coordinates from ``number`` m on, (m,), of a random rotation of ``g`` (d,); the same on all ranks.
+def sketch(g: Vec, m: int, block_index: int, view: View, first_round: int) -> Vec:
+    """Return block ``block_index``, of ``m`` coordinates, of a random rotation of ``g`` (d,) that all ranks share.
 
     The rotation is a random change of signs, a Walsh-Hadamard transform and a permutation. Inner products of sketches
     are the true ones times m / n on average, n = ``padded(d)``, and exact over all coordinates together. For m >= n the
-    sketch is ``g`` itself. ``first`` is the round in which the first sketch of this gradient was taken. Coordinates
-    beyond the last are 0. Computed in double precision.
+    sketch is ``g`` itself. ``first_round`` is the round in which the first sketch of this gradient was taken.
+    Coordinates beyond the last are 0. The result has double precision.
 
     Ailon and Chazelle, "The fast Johnson-Lindenstrauss transform and approximate nearest neighbors", SIAM J. Comput.
     39, 2009 (with other samples); Tropp, "Improved analysis of the subsampled randomized Hadamard transform", Advances
     in Adaptive Data Analysis 3, 2011.
     """
     n = padded(len(g))
-    rotated = np.zeros(n)
-    rotated[: len(g)] = g
+    rotated_gradient = np.zeros(n)
+    rotated_gradient[: len(g)] = g
     coordinates = np.zeros(m)
     if m >= n:
-        coordinates[:n] = rotated
+        coordinates[:n] = rotated_gradient
         return coordinates
-    rng = stream(view.seed, Purpose.INIT, round=first)
-    rotated *= rng.choice((-1.0, 1.0), n)
+    rng = stream(view.seed, Purpose.INIT, round=first_round)
+    rotated_gradient *= rng.choice((-1.0, 1.0), n)
     order = rng.permutation(n)
-    taken = _hadamard(rotated)[order[number * m : (number + 1) * m]]
-    coordinates[: len(taken)] = taken
+    block = _hadamard(rotated_gradient)[order[block_index * m : (block_index + 1) * m]]
+    coordinates[: len(block)] = block
     return coordinates
 
 
@@ -56,26 +56,26 @@ def table(row: Vec, rank: int, ranks: int) -> Table:
     return rows
 
 
-def merged(local: Table, received: Mat, valid: Mask) -> Table:
-    """Return the ``local`` table with the missing rows that the neighbours' tables (k, T (1 + m)) have."""
-    rows = local.copy()
-    for other in received[valid].reshape(-1, *local.shape):
-        fresh = (rows[:, 0] != 1) & (other[:, 0] == 1)
-        rows[fresh] = other[fresh]
+def merged(local_table: Table, received_tables: Mat, is_valid: Mask) -> Table:
+    """Return ``local_table`` with its missing rows filled from the neighbours' valid tables (k, T (1 + m))."""
+    rows = local_table.copy()
+    for neighbour_table in received_tables[is_valid].reshape(-1, *local_table.shape):
+        is_new = (rows[:, 0] != 1) & (neighbour_table[:, 0] == 1)
+        rows[is_new] = neighbour_table[is_new]
     return rows
 
 
 def table_products(rows: Table) -> Mat:
-    """Return the inner products of the tasks' numbers (T, T), the same bits for every order of summation.
+    """Return the Gram matrix (T, T) of the table's sketches, which is bitwise equal for every order of summation.
 
     Each row is rounded to integers times a power of two, with so few bits that all products and sums are exact in
     double precision: 22 bits for up to 512 numbers.
     """
     numbers = rows[:, 1:].astype(np.float64)
     bits = (52 - ceil(log2(max(numbers.shape[1], 2)))) // 2
-    _, powers = np.frexp(np.abs(numbers).max(axis=1))
-    whole = np.rint(np.ldexp(numbers, (bits - powers)[:, None]))
-    products: Mat = np.ldexp(whole @ whole.T, (powers[:, None] + powers[None, :]) - 2 * bits)
+    _, exponents = np.frexp(np.abs(numbers).max(axis=1))
+    integers = np.rint(np.ldexp(numbers, (bits - exponents)[:, None]))
+    products: Mat = np.ldexp(integers @ integers.T, (exponents[:, None] + exponents[None, :]) - 2 * bits)
     return products
 
 

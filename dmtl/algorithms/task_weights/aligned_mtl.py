@@ -15,7 +15,7 @@ from dmtl.core.types import Mat, Needs, Vec
 __all__ = ["AlignedMTL", "aligned", "balance"]
 
 _RANK = 1e-12
-"""smallest eigenvalue of the Gram matrix, relative to the largest, that is more than rounding"""
+"""An eigenvalue of the Gram matrix counts as 0 up to this fraction of the largest one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,9 +29,9 @@ class AlignedMTL(GraphMethod):
     With h the mean of the h_t, <h, u> > 0 unless h = 0: the method ends where gradient descent on the mean does, and a
     single step may raise the loss of a task.
     c_t, the length of u, the exchange and its rounds are those of 'upgrad'. The length matters here: s is tiny wherever
-    two gradients are nearly parallel, and the paper's steps with it.
-    Differences from the paper: these. On mini-batches nothing holds for the full losses. There is no defence against
-    Byzantine ranks.
+    two gradients are nearly parallel, and so are the paper's steps.
+    Differences from the paper: c_t, the length of u and the exchange. On mini-batches nothing holds for the full
+    losses. There is no defence against Byzantine ranks.
 
     Message: all sketches or u, max(d, T (m + 2)) + 1 numbers, f = 1.
     Senushkin, Patakin, Kuznetsov and Konushin, "Independent component alignment for multi-task learning", CVPR 2023.
@@ -59,9 +59,11 @@ def aligned(gram: Mat) -> Vec:
 
 
 def balance(gram: Mat) -> Mat:
-    """Return B (T, T): the aligned gradients are the columns of [g_1 .. g_T] B."""
+    """Return the matrix B (T, T) for which the aligned gradients are the columns of [g_1 .. g_T] B."""
     values, vectors = np.linalg.eigh(gram)
-    kept = values > _RANK * values[-1]
-    lengths = np.sqrt(values[kept])
-    b: Mat = (vectors[:, kept] * (lengths.min(initial=np.inf) / lengths)) @ vectors[:, kept].T
+    is_nonzero = values > _RANK * values[-1]
+    singular_values = np.sqrt(values[is_nonzero])
+    b: Mat = (vectors[:, is_nonzero] * (singular_values.min(initial=np.inf) / singular_values)) @ vectors[
+        :, is_nonzero
+    ].T
     return b

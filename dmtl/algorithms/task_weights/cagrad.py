@@ -20,7 +20,7 @@ from dmtl.core.types import Mat, Needs, Vec
 __all__ = ["CAGrad", "cagrad"]
 
 _LEAST = 1e-7
-"""length of the mean gradient, relative to the longest, below which it is rounding; and the smallest s, likewise"""
+"""The mean gradient counts as 0 below this fraction of the longest one. It is also the ratio of the bounds on s."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,11 +32,10 @@ class CAGrad(GraphMethod):
     It is u = h + (c |h| / |h_w|) h_w, with h_w = sum_t w_t h_t and w = argmin over w >= 0 with sum 1 of
     <h_w, h> + c |h| |h_w|. With c = 0 it is gradient descent on the mean, and with c < 1 it ends where that does; the
     larger c, the more a step resembles that of 'mgda'.
-    w is found exactly: for a fixed s, the w of the shortest sum_t w_t (h_t + s h) solves a problem that touches this
-    one, and s is the root of |h_w| = s c |h|.
-    c_t, the length of u, the exchange and its rounds are those of 'upgrad'.
-    Differences from the paper: these, and the solution by a root. On mini-batches nothing holds for the full losses.
-    There is no defence against Byzantine ranks.
+    w is found exactly: for a fixed s, the w of the shortest sum_t w_t (h_t + s h) solves a problem that is tangent to
+    this one, and s is the root of |h_w| = s c |h|. c_t, the length of u, the exchange and its rounds are those of
+    'upgrad'. Differences from the paper: c_t, the length of u, the exchange, and the solution by root finding. On
+    mini-batches nothing holds for the full losses. There is no defence against Byzantine ranks.
 
     Message: all sketches or u, max(d, T (m + 2)) + 1 numbers, f = 1.
     Liu, Liu, Jin, Stone and Liu, "Conflict-averse gradient descent for multi-task learning", NeurIPS 2021.
@@ -62,24 +61,24 @@ class CAGrad(GraphMethod):
 
 
 def cagrad(gram: Mat, c: float) -> Vec:
-    """Return the weights (T,) of u, from the inner products g_s'g_t (T, T)."""
-    along = gram.mean(axis=1)
-    square, longest = float(along.mean()), math.sqrt(float(np.diag(gram).max()))
+    """Return the task weights (T,) of the CAGrad direction, from the inner products g_s'g_t (T, T)."""
+    products_with_mean = gram.mean(axis=1)
+    squared_mean_length, max_length = float(products_with_mean.mean()), math.sqrt(float(np.diag(gram).max()))
     weights: Vec = np.full(len(gram), 1 / len(gram))
-    if c == 0 or square <= (_LEAST * longest) ** 2:
+    if c == 0 or squared_mean_length <= (_LEAST * max_length) ** 2:
         return weights
-    radius = c * math.sqrt(square)
+    radius = c * math.sqrt(squared_mean_length)
 
-    def chosen(log: float) -> Vec:
-        s = math.exp(log)
-        return min_norm(gram + s * (along[:, None] + along) + s**2 * square)
+    def solve_weights(log_s: float) -> Vec:
+        s = math.exp(log_s)
+        return min_norm(gram + s * (products_with_mean[:, None] + products_with_mean) + s**2 * squared_mean_length)
 
-    def excess(log: float) -> float:
-        w = chosen(log)
-        return math.sqrt(max(float(w @ gram @ w), 0.0)) / (radius * math.exp(log)) - 1
+    def compute_excess(log_s: float) -> float:
+        w = solve_weights(log_s)
+        return math.sqrt(max(float(w @ gram @ w), 0.0)) / (radius * math.exp(log_s)) - 1
 
-    high = math.log(longest / radius) + 1  # |h_w| <= longest, so the root is below
+    high = math.log(max_length / radius) + 1  # |h_w| <= max_length, so the root is below this bound.
     low = high + math.log(_LEAST)
-    log = brentq(excess, low, high, xtol=1e-15, rtol=1e-15) if excess(low) > 0 else low
-    weights += chosen(log) / math.exp(log)
+    log_s = brentq(compute_excess, low, high, xtol=1e-15, rtol=1e-15) if compute_excess(low) > 0 else low
+    weights += solve_weights(log_s) / math.exp(log_s)
     return weights

@@ -1,4 +1,4 @@
-"""One model for all tasks, with task weights from the losses alone: tasks that fall slowly weigh more."""
+"""One model for all tasks, with task weights from the losses alone: a task whose loss falls slowly weighs more."""
 
 from __future__ import annotations
 
@@ -20,30 +20,30 @@ from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 __all__ = ["FAMO", "ExactFAMO", "State"]
 
 _TINY = 1e-8
-"""added to losses, as a share of the loss of parameters 0, because their logarithms are taken"""
+"""This fraction of the loss of the model 0 is added to each loss, because its logarithm is taken."""
 _MOST = 40.0
-"""largest size of a logit: beyond it a task has all of the weight or none, and exp has to fit into a message"""
+"""The largest absolute logit. Beyond it a task has all of the weight or none, and exp has to fit into a message."""
 
 
 class State(NamedTuple):
-    """The common model, this task's gradient and logit, and the sums in progress."""
+    """The common model, this task's loss and logit, and the sums in progress."""
 
     x: Vec
-    """(d,) the model, the same on all ranks up to rounding"""
+    """The model (d,), which is the same on all ranks up to rounding."""
     xi: float
-    """the logit of this task, which is never sent by itself"""
+    """The logit of this task, which is never sent by itself."""
     loss: float
-    """l, the loss at x; on mini-batches its running mean"""
+    """The loss l at x or, on mini-batches, its running mean."""
     fall: float
-    """D, by how much log l fell in the last step"""
+    """The decrease D of log l in the last step."""
     floor: float
-    """what is added to each loss"""
+    """The constant that is added to each loss."""
     constant: float
-    """Lipschitz constant of the task's gradient; 0 if a step size is given"""
+    """The Lipschitz constant L of the task's gradient, or 0 if a step size is given."""
     sums: Averaging
-    """(d + 4,) the means of (z/l) (g, 1, L) and z (1, D), z = exp(xi) and D the last fall of log l"""
+    """The averages in progress (d + 4,) of (z/l) (g, 1, L) and of z (1, D), where z = exp(xi) and g is the gradient."""
     weight: float
-    """w, the share of this task in the last step"""
+    """The weight w of this task in the last step."""
     steps: int
 
 
@@ -57,7 +57,7 @@ class FAMO(GraphMethod):
     A rank knows its own l_i, D_i and xi_i only. With z_i = exp(xi_i) / Z all the rest are sums over the ranks: of
     exp(xi_i) (1, D_i) and of exp(xi_i) / l_i (1, grad l_i). One exact average has all of them, so a step takes s
     rounds, s the number of distinct nonzero eigenvalues of the Laplacian: 1 on a complete graph.
-    With the default mu, to multiply a loss by a number changes nothing. While all z_i are near 1/T, xi_i is about
+    With the default mu, multiplying a loss by a constant changes nothing. While all z_i are near 1/T, xi_i is about
     beta / T times the log of l_i(x) / l_i(0), so x comes near the minimum of sum_i (l_i(x) / l_i(0))^(beta/T). With
     ``decay`` xi goes back to 0, and x to a stationary point of sum_i log l_i, where a task can be left behind.
     Differences from the paper: the sums. D enters xi one step later, which saves a second average. beta is relative to
@@ -97,7 +97,7 @@ class FAMO(GraphMethod):
 
 @dataclass(frozen=True, slots=True)
 class ExactFAMO(Algorithm[State]):
-    """'famo' on one graph."""
+    """The algorithm of 'famo' on a given graph."""
 
     rate: Schedule
     decay: float
@@ -105,7 +105,7 @@ class ExactFAMO(Algorithm[State]):
     step_size: Schedule | None
     info: GraphInfo = field(repr=False)
     limit: float = math.inf
-    """largest L_i / l_i(0), on which the ranks agree before round 0"""
+    """The upper limit on L_i / l_i(0), on which the ranks agree before round 0."""
 
     needs: ClassVar[Needs] = FAMO.needs
     common_step: ClassVar[bool] = True
@@ -117,7 +117,10 @@ class ExactFAMO(Algorithm[State]):
         return 1 / null_loss(task)
 
     def with_smoothness(self, smoothness: float) -> ExactFAMO:
-        """Return the method with that limit; 0, where most tasks have no curvature, is none."""
+        """Return the method with the limit ``smoothness``.
+
+        If that is 0, as when most tasks are flat, there is no limit.
+        """
         return replace(self, limit=smoothness or math.inf)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
@@ -126,9 +129,11 @@ class ExactFAMO(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, which is the same on all ranks."""
-        constant, loss = local_constant(self.step_size, task, x0), null_loss(task)
-        floor = max(_TINY * loss, constant / self.limit - loss)
-        state = State(x0, 0.0, loss + floor, 0.0, floor, constant, Averaging(x0), 1 / self.info.ranks, 0)
+        lipschitz_constant, loss = local_constant(self.step_size, task, x0), null_loss(task)
+        loss_offset = max(_TINY * loss, lipschitz_constant / self.limit - loss)
+        state = State(
+            x0, 0.0, loss + loss_offset, 0.0, loss_offset, lipschitz_constant, Averaging(x0), 1 / self.info.ranks, 0
+        )
         return self._start_sums(state, task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -149,20 +154,20 @@ class ExactFAMO(Algorithm[State]):
         return state.steps
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """Return the logit of the task and its share in the last step."""
+        """Return the logit of the task, its weight in the last step, and the number of steps."""
         return {"logit": state.xi, "weight": state.weight, "steps": state.steps}
 
     def _move(self, state: State, means: Vec, task: Task, view: View) -> State:
-        """Take a step with the weights of all tasks, and one on the logit."""
-        weights, constants, total, falls = map(float, means[-4:])
+        """Take a step on the model with the weights of all tasks, and a step on this task's logit."""
+        mean_weight, mean_lipschitz, mean_z, mean_decrease = map(float, means[-4:])
         # These are means of positive numbers, so they are at least this rank's share, unless messages are false.
         z = math.exp(state.xi)
-        total, weights = max(total, z / self.info.ranks), max(weights, z / state.loss / self.info.ranks)
-        u = means[:-4] / means.dtype.type(weights)
-        x = state.x - u.dtype.type(step(self.step_size, view.round, constants / weights)) * u
-        slope = z / total * (state.fall - falls / total) + self.decay * state.xi
+        mean_z, mean_weight = max(mean_z, z / self.info.ranks), max(mean_weight, z / state.loss / self.info.ranks)
+        u = means[:-4] / means.dtype.type(mean_weight)
+        x = state.x - u.dtype.type(step(self.step_size, view.round, mean_lipschitz / mean_weight)) * u
+        slope = z / mean_z * (state.fall - mean_decrease / mean_z) + self.decay * state.xi
         xi = state.xi - rate(self.rate, view.round) * slope
-        weight = z / state.loss / self.info.ranks / weights
+        weight = z / state.loss / self.info.ranks / mean_weight
         state = state._replace(x=x, xi=min(max(xi, -_MOST), _MOST), weight=weight, steps=state.steps + 1)
         return self._start_sums(state, task, view, 1)
 
@@ -172,6 +177,6 @@ class ExactFAMO(Algorithm[State]):
         if view.stochastic:
             loss = self.memory * state.loss + (1 - self.memory) * loss
         g = task.grad(state.x, view.batch(round_offset))
-        fall, z = math.log(state.loss) - math.log(loss), math.exp(state.xi)
-        numbers = np.array([z / loss, z / loss * state.constant, z, z * fall], g.dtype)
-        return state._replace(loss=loss, fall=fall, sums=Averaging(np.append(g.dtype.type(z / loss) * g, numbers)))
+        decrease, z = math.log(state.loss) - math.log(loss), math.exp(state.xi)
+        numbers = np.array([z / loss, z / loss * state.constant, z, z * decrease], g.dtype)
+        return state._replace(loss=loss, fall=decrease, sums=Averaging(np.append(g.dtype.type(z / loss) * g, numbers)))

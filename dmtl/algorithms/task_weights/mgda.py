@@ -21,7 +21,7 @@ __all__ = ["MGDA", "MGDAUB"]
 
 Form = Literal["exact", "sketch", "neighbourhood"]
 TOLERANCE = 0.1
-"""share of the longest gradient below which a task counts as solved"""
+"""The default fraction of the longest gradient below which a task counts as solved."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,8 +36,8 @@ class MGDA(GraphMethod):
     Forms: no rank collects all gradients unless the problem requires it.
     exact: the task with the longest gradient sends it to all ranks; then, in turn, the one with the smallest <g_t, u>,
     u the shortest convex combination of the gradients sent so far, until the smallest one is at least |u|^2. Each takes
-    as many rounds as the diameter, and usually far fewer than T tasks have to send. All ranks have the same bits of
-    alpha and of x.
+    as many rounds as the diameter, and usually far fewer than T tasks have to send. Both alpha and x are bitwise equal
+    on all ranks.
     sketch: every task's sketch of ``m`` numbers reaches all ranks, which compute the same Gram matrix and the same
     alpha from it, and u by an exact average. The minimum of <g_t, u> over the ranks shows whether u is a descent
     direction of all tasks. If it is not, ``m`` more numbers of each gradient follow, up to ``sketches`` times; then the
@@ -46,20 +46,20 @@ class MGDA(GraphMethod):
     neighbourhood: u is that of a rank and its neighbours, with one round per step, and the screen averages the models.
     A common fixed point is Pareto stationary for every neighbourhood, which is a stronger condition than for all tasks;
     on the way u is a descent direction of the neighbourhood only.
-    A task at its minimum makes x Pareto stationary, whatever the others need: one of a single row whose target happens
-    to be 0 would keep the common model at 0. So a task whose gradient is shorter than ``tolerance`` times the longest
-    one counts as solved: it has the weight 0 in that step, which may raise its loss until it counts again. A stationary
-    point of the tasks that count is one of all tasks, so only the choice among these points changes.
-    With a normaliser c_t, alpha is that of g_t / c_t, and u = sum_t w_t g_t, the weights w_t in proportion to
-    alpha_t / c_t and with sum 1: the same direction, so still one of descent for all tasks.
-    Differences from the papers: the three forms, ``tolerance``, and these w; the published code weighs g_t by alpha_t.
-    The exact form is Wolfe's method for the shortest convex combination, distributed over the ranks; it terminates,
-    while distributed Frank-Wolfe steps converge slowly. Sketches are parts of one rotation, so they give the exact Gram
-    matrix, and they are rounded so that all its sums are exact. On mini-batches alpha is that of the batches'
-    gradients, and the guarantees do not hold for the full losses. The forms exact and sketch have no defence against
-    Byzantine ranks, and in any form one opposed gradient makes u = 0. With ``clip`` c (ours), u is projected on the
-    ball of radius c |g_t| around the local gradient, so <g_t, u> >= (1 - c) |g_t|^2 for all messages. Where gradients
-    conflict, u then need not lower the neighbours' losses. --screen auto takes form=neighbourhood with clip=0.5.
+    A task at its minimum makes x Pareto stationary, whatever the others need: a task with a single row whose target
+    happens to be 0 would keep the common model at 0. So a task whose gradient is shorter than ``tolerance`` times the
+    longest one counts as solved: it has the weight 0 in that step, which may raise its loss until it counts again. A
+    stationary point of the tasks that count is one of all tasks, so only the choice among these points changes. With a
+    normaliser c_t, alpha is that of g_t / c_t, and u = sum_t w_t g_t, the weights w_t in proportion to alpha_t / c_t
+    and with sum 1: the same direction, so still one of descent for all tasks. Differences from the papers: the three
+    forms, ``tolerance``, and these w; the published code weighs g_t by alpha_t. The exact form is Wolfe's method for
+    the shortest convex combination, distributed over the ranks; it terminates, while distributed Frank-Wolfe steps
+    converge slowly. Sketches are parts of one rotation, so they give the exact Gram matrix, and they are rounded so
+    that all its sums are exact. On mini-batches alpha is that of the batches' gradients, and the guarantees do not hold
+    for the full losses. The forms exact and sketch have no defence against Byzantine ranks, and in any form one opposed
+    gradient makes u = 0. With ``clip`` c, which is our addition, u is projected on the ball of radius c |g_t| around
+    the local gradient, so <g_t, u> >= (1 - c) |g_t|^2 for all messages. Where gradients conflict, u then need not lower
+    the neighbours' losses. --screen auto takes form=neighbourhood with clip=0.5.
 
     Message: exact: (<g, u>, rank, g, c, L), d + 4 numbers; sketch: the sketches or u, max(d, T (m + 2)) + 1 numbers;
     both f = 1. neighbourhood: (x, g) in one, f = 2.
@@ -149,11 +149,11 @@ class MGDAUB(GraphMethod):
     On mini-batches the task whose batch happens to have the shorter gradient gets more weight, so hard batches weigh
     less, and the mean step is not the step of the mean gradients. ``smooth`` s uses s w_before + (1 - s) w instead of
     the batches' w, starting from equal weights; a single step then need not lower any loss.
-    Differences from the paper: solved tasks; it computes weights from the gradients of the representation Z, for one
-    batch that all tasks share, and |sum alpha_t grad f_t| <= |dZ/dx| |sum alpha_t grad_Z f_t| is the upper bound. Ranks
-    share no batch, and representations of different rows cannot be added. The gradient by the last shared layer's
-    weights is that by its output, multiplied by the layer's input and summed over the local rows; it belongs to the
-    same parameters on all ranks. There is no defence against Byzantine ranks.
+    Differences from the paper: solved tasks are left out. The paper computes weights from the gradients of the
+    representation Z, for one batch that all tasks share, and |sum alpha_t grad f_t| <= |dZ/dx| |sum alpha_t grad_Z f_t|
+    is the upper bound. Ranks share no batch, and representations of different rows cannot be added. The gradient by the
+    last shared layer's weights is that by its output, multiplied by the layer's input and summed over the local rows;
+    it belongs to the same parameters on all ranks. There is no defence against Byzantine ranks.
 
     Message: all sketches or the direction, max(d, T (m + 2)) + 1 numbers, f = 1.
     Sener and Koltun, "Multi-task learning as multi-objective optimization", NeurIPS 2018; smooth weights after Zhou,
@@ -209,7 +209,7 @@ class MGDAUB(GraphMethod):
 
 @dataclass(frozen=True, slots=True)
 class _Layer:
-    """The place of one layer's parameters in a task."""
+    """A function that returns the slice of a task's parameters in the layer ``name``, or else in its last layer."""
 
     name: str
 

@@ -16,22 +16,22 @@ __all__ = ["State", "UncertaintyWeighted"]
 
 Learn = Literal["closed", "gradient"]
 _TINY = 1e-300
-"""smallest loss, because its logarithm is taken"""
+"""The lower bound on a loss, because its logarithm is taken."""
 
 
 class State(NamedTuple):
-    """Model, adapted model, and the uncertainty of the task."""
+    """The model, the adapted model, and the uncertainty of the task."""
 
     x: Vec
-    """(d,) after combining: the model"""
+    """The model (d,), after averaging with the neighbours."""
     psi: Vec
-    """(d,) after adapting, which is sent"""
+    """The model (d,) after its gradient step, which is sent."""
     s: float
-    """log sigma^2, which is never sent"""
+    """The log variance s = log sigma^2, which is never sent."""
     loss: float
-    """the averaged loss; s is its logarithm for learn=closed"""
+    """The running mean of the loss. With learn=closed, s is its logarithm."""
     floor: float
-    """smallest s"""
+    """The lower bound on s."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,8 +91,8 @@ class UncertaintyWeighted(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with the best s for its loss, and adapt once."""
-        loss, floor = max(task.loss(x0, view.batch()), _TINY), self._floor(task)
-        return self._adapt(State(x0, x0, max(floor, math.log(loss)), loss, floor), task, view, 0)
+        loss, min_s = max(task.loss(x0, view.batch()), _TINY), self._floor(task)
+        return self._adapt(State(x0, x0, max(min_s, math.log(loss)), loss, min_s), task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the adapted model."""
@@ -105,24 +105,25 @@ class UncertaintyWeighted(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average, update the weight of the local loss, then adapt for the next round."""
         x = mix()
-        loss = max(task.loss(x, view.batch(1)), _TINY)  # on the batch of the gradient that follows
-        if not math.isfinite(loss):  # the gradient is then not finite either, and the node reports divergence
+        loss = max(task.loss(x, view.batch(1)), _TINY)  # The next gradient uses the same mini-batch.
+        if not math.isfinite(loss):  # The gradient is then not finite either, and the node reports divergence.
             return self._adapt(state._replace(x=x), task, view, 1)
-        mean = self.memory * state.loss + (1 - self.memory) * loss
-        s = math.log(mean) if self.learn == "closed" else self._move(state.s, loss, view.round)
-        return self._adapt(State(x, x, max(state.floor, s), mean, state.floor), task, view, 1)
+        mean_loss = self.memory * state.loss + (1 - self.memory) * loss
+        s = math.log(mean_loss) if self.learn == "closed" else self._move(state.s, loss, view.round)
+        return self._adapt(State(x, x, max(state.floor, s), mean_loss, state.floor), task, view, 1)
 
     def _floor(self, task: Task) -> float:
-        """Return the smallest s; a loss that is 0 at 0 has no scale, and counts as 1 there."""
+        """Return the smallest s. If the loss of the model 0 is 0, it gives no scale and counts as 1."""
         return self.least + math.log(null_loss(task))
 
     def _move(self, s: float, loss: float, round: int) -> float:
         """Take a gradient step on exp(-s) loss + s that does not pass the minimum."""
-        best = math.log(loss)
-        moved = s - rate(self.rate, round) * -math.expm1(min(best - s, 100.0))
-        return min(moved, best) if s < best else max(moved, best)
+        optimal_s = math.log(loss)
+        new_s = s - rate(self.rate, round) * -math.expm1(min(optimal_s - s, 100.0))
+        return min(new_s, optimal_s) if s < optimal_s else max(new_s, optimal_s)
 
     def _adapt(self, state: State, task: Task, view: View, round_offset: int) -> State:
+        """Return the state in which psi is the model after a gradient step on the weighted loss."""
         scale = math.exp(state.floor) if self.step_size is None else 1.0
         mu = scale * step_size(self.step_size, view.round + round_offset, task)
         return state._replace(psi=state.x - mu * math.exp(-state.s) * task.grad(state.x, view.batch(round_offset)))

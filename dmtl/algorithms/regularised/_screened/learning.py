@@ -62,7 +62,7 @@ def make_first_record(form: Form, task: Task, local_model: Vec) -> Mat:
 class Learner:
     """The computations of one task in the screened form.
 
-    ``first`` (k, copies + 1, p) holds the sealed records of the ``ranks``, and ``own`` is the task's row in it.
+    ``first_records`` (k, copies + 1, p) are the sealed records of the ``ranks``, and ``local_index`` is the task's row.
     """
 
     def __init__(
@@ -81,9 +81,7 @@ class Learner:
         self._task = task
 
     def renew_record(self, latest_records: Block, solution: Vec) -> tuple[Mat, Vec]:
-        """Return the rank's next record and its local solution (d,), from the ``latest_records`` records and
-        ``solution``.
-        """
+        """Return the rank's next record and its new local solution (d,), given the previous ``solution``."""
         parts, rho = self._shrink(latest_records)
         copies = self._penalty.copies
         feature_count = latest_records.shape[2]
@@ -132,8 +130,7 @@ class Learner:
         return local_model + cooperation * (proposal - local_model)
 
     def _select(self, latest_records: Block, local_model: Vec, vote: float) -> Vec | None:
-        """Return the model (d,) on the features that other tasks select, or None if the local rows support no
-        selection.
+        """Return the model (d,) on the features that other tasks select, or None if no selection fits the local rows.
 
         Each feature is clipped at its upper quartile, so a fifth of the tasks cannot make it stand out by copying this
         rank.

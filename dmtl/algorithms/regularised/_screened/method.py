@@ -69,7 +69,7 @@ class Screenable(GraphMethod):
 
     @default
     def planned_rounds(self) -> int:  # type: ignore[override]
-        """1 for the screened form, whose fixed number of rounds the planner derives from the graph, and else 0."""
+        """A marker that is 1 for the screened form, whose rounds the planner derives from the graph, and else 0."""
         return int(self.screened)
 
     @abstractmethod

@@ -56,7 +56,7 @@ def write_payload(record: Mat, vote: float = 0.0) -> bytes:
 
 @dataclass(frozen=True, eq=False)
 class Session:
-    """The setup that the ranks of a process share. The planner fills its dictionaries, keyed by rank, before round 0."""
+    """The setup that the ranks of a process share. The planner fills its dictionaries by rank before round 0."""
 
     form: Form
     info: GraphInfo
@@ -86,8 +86,7 @@ class State(NamedTuple):
     """The accepted tasks (k,), in ascending order. Like ``first`` and ``latest``, it is empty in the first pass."""
     first: Block
     latest: Block
-    """The first and the latest records (k, copies + 1, p) of the accepted tasks. Both are emptied after the last pass.
-    """
+    """The first and the latest records (k, copies + 1, p) of the accepted tasks, emptied after the last pass."""
     votes: Vec
     """The log Bayes factor (k,) of each accepted task for the sealed priors, or 0 until it is known."""
     proposal: Vec
