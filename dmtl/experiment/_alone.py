@@ -13,11 +13,11 @@ from dmtl.core._needs import Sharing
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.node import Node
 from dmtl.core.random import Purpose, stream
-from dmtl.experiment._checked_run import datasets_of, tasks_of
+from dmtl.experiment._checked_run import Plan, datasets_of, tasks_of
 from dmtl.experiment._defence._neural_screen import NETWORK_LOSSES
+from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment.builder import Builder
 from dmtl.experiment.config import true_format
-from dmtl.experiment.plan import Draft, Plan
 from dmtl.formats.table import FIRST_FORMAT_WITH_ONE_BASELINE
 from dmtl.tasks.least_squares import LeastSquaresTask
 from dmtl.tasks.linear import LinearTask

@@ -8,32 +8,34 @@ The user's request stays as it is, and each decision is recorded with its reason
 functions make the decisions, each from top to bottom:
 
 * ``_make_plan`` decides what comes before the method, and what needs the finished tasks.
-* ``_plan_method`` decides the defence of one method. A method with a function in ``_planners``, such as ``auto``, may
-  have it called for several.
+* ``_plan_method`` decides the defence of one method. ``_run_method_planner`` lists the five kinds of method that have a
+  planner of their own. Such a planner may call ``_plan_method`` for several methods, as that of ``auto`` does.
 * ``_complete_plan`` decides what follows from one screen. ``--screen auto`` calls it for each candidate.
+
+A setting is decided once. The few calls that replace an earlier decision pass ``revises=True``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from dmtl.core._decision import Notice, list_changes
+from dmtl.core._needs import Sharing
 from dmtl.core.errors import ConfigError
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task, as_task
 from dmtl.core.types import Method
 from dmtl.data.collective import Collective
 from dmtl.data.partition import MoreTasksError
 from dmtl.experiment._checked_run import Plan, settings_of, vary, with_settings
-from dmtl.experiment._defence.auto_screen import (
-    DefenceRules,
-)
 from dmtl.experiment._defence.budget import decide_budgets
 from dmtl.experiment._defence.choice import decide_screen
 from dmtl.experiment._defence.precedence import decide_screened_form
 from dmtl.experiment._own_components import explain_knowledge
 from dmtl.experiment._planner.decisions import Settings, has_auto_screen, list_sentences, name_method_and_screen
+from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment._planner.evaluations import decide_evaluations
 from dmtl.experiment._planner.exact_local import decide_exact_local
 from dmtl.experiment._planner.images import decide_step_size
@@ -43,7 +45,6 @@ from dmtl.experiment._planner.rounds import agree_on_rounds, decide_rounds
 from dmtl.experiment._planner.scales import decide_scales
 from dmtl.experiment._planner.situation import Situation
 from dmtl.experiment._planner.strength import decide_strength
-from dmtl.experiment._planners import find_planner
 from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment.config import Config, Planning, true_format
 from dmtl.experiment.solvers import count_batches, decide_solver
@@ -56,25 +57,6 @@ from dmtl.legacy._defence_rules import choose_rules
 from dmtl.network.conditions import ANY_TIME
 
 __all__ = ["Byzantine", "Draft", "Plan", "plan", "plan_for_runner"]
-
-
-class Draft(NamedTuple):
-    """A run whose rows have been read and whose network stands, and which lacks its method."""
-
-    settings: Settings
-    rules: DefenceRules
-    has_runner: bool
-    """Whether dmtl drives all nodes of a process together. A user of ``plan`` may drive each by itself."""
-    plan_method: Callable[[Settings, Method], Plan]
-
-    @property
-    def config(self) -> Config:
-        """The configuration so far. Its rounds are still those that the user has asked for, or 0."""
-        return self.settings.config
-
-    def assemble(self, method: Method) -> Plan:
-        """Return the checked plan with a method."""
-        return self.plan_method(self.settings, method)
 
 
 class _Caller(NamedTuple):
@@ -167,14 +149,50 @@ def _make_plan(
     settings, situation = prepare(settings, method, rules, ranks, collective, tasks, caller.choose_topology)
 
     draft = Draft(settings, rules, caller.has_runner, partial(_plan_method, situation))
-    planner = find_planner(method)
-    run = planner(method, draft) if planner else draft.assemble(method)
+    run = _run_method_planner(method, draft)
 
     run = decide_exact_local(run, settings, situation, draft.plan_method)
     run = agree_on_rounds(run, situation)
     run = decide_evaluations(run)
     run = _record_planning(run, request, situation)
     return _add_messages(run, request, situation)
+
+
+def _run_method_planner(method: Method, draft: Draft) -> Plan:
+    """Return the plan of a method, through the method's own planner if it has one.
+
+    Such a planner may decide settings before it calls ``draft.assemble``, and revise the plan that it gets. The
+    comments list all that each one may override. Planners are imported on demand, because most runs need none.
+    """
+    if method._sharing is Sharing.SIGNED_MODELS:
+        # The screened form of a penalty. Before: it leaves out stop, compressor, seconds and an asynchronous transport.
+        # After: rounds, and the plan's algorithm and setup; or it falls back to algorithm.screened=false.
+        from dmtl.experiment._defence.screened_setup import plan_screened
+
+        return plan_screened(cast(Any, method), draft)
+    if is_instance_of(method, "dmtl.algorithms._mixed_model.method:Auto"):  # It is a subclass of EmpiricalBayes.
+        # Before: it chooses the method, and may leave out the compressor. After: all that the next two planners
+        # override, or for 'median-pull' standardise, targets and algorithm.step_size.
+        from dmtl.experiment._auto.choice import plan_auto
+
+        return plan_auto(cast(Any, method), draft)
+    if is_instance_of(method, "dmtl.algorithms._mixed_model.method:MixedModel"):
+        # After: standardise, targets, rounds, algorithm.flooding, algorithm.complete_rows, and the plan's algorithm
+        # and setup.
+        from dmtl.experiment._auto.mixed_setup import plan_mixed_model
+
+        return plan_mixed_model(cast(Any, method), draft)
+    if is_instance_of(method, "dmtl.algorithms._empirical_bayes.method:EmpiricalBayes"):
+        # After, with sealed=true: the plan's algorithm and setup.
+        from dmtl.experiment._auto.sealed_setup import plan_empirical_bayes
+
+        return plan_empirical_bayes(cast(Any, method), draft)
+    if is_instance_of(method, "dmtl.algorithms.coupled.local:Local"):
+        # Before: truthful_scales, or for a neural network the method's steps, optimizer and step_size.
+        from dmtl.experiment._alone import plan_local
+
+        return plan_local(cast(Any, method), draft)
+    return draft.assemble(method)
 
 
 def _plan_method(situation: Situation, settings: Settings, method: Method) -> Plan:
@@ -187,7 +205,8 @@ def _plan_method(situation: Situation, settings: Settings, method: Method) -> Pl
         settings = settings.spell_out(algorithm=describe("algorithm", method))
     settings, method = decide_step_size(settings, method, situation.data, count_batches(situation))
     linked_method = method.for_links(situation.network.plain_links)
-    settings = settings.record(list_changes(method, linked_method, "this default suits the links of the run."))
+    changes = list_changes(method, linked_method, "this default suits the links of the run.")
+    settings = settings.record(changes, revises=True)  # In a method of the user's own, this hook may change anything.
     settings = decide_budgets(settings, linked_method, situation.network, situation.info)
     return decide_screen(settings, linked_method, situation, partial(_complete_plan, situation, linked_method))
 

@@ -22,9 +22,9 @@ __all__ = ["count_batches", "decide_solver", "has_batches", "needs_gradients"]
 
 def decide_solver(settings: Settings, method: Method, screen: Screen, situation: Situation) -> tuple[Settings, Method]:
     """Apply the decisions of ``Method._decide_settings``. Raises CompatibilityError if an option rules them out."""
-    settings, method = settings.change_method(
-        method, method._decide_settings(_describe_run(settings, screen, situation))
-    )
+    decisions = method._decide_settings(_describe_run(settings, screen, situation))
+    # The hook ``for_links`` of a user's subclass may have chosen the same settings, without knowing the screen.
+    settings, method = settings.change_method(method, decisions, revises=True)
     config = settings.config
     limit = method._force_limit
     if limit and getattr(method, limit.setting) is not None and Needs.DUAL in method.needs and certifies(config.stop):

@@ -16,9 +16,9 @@ from dmtl.core.schedules import check_schedule
 from dmtl.experiment._auto._step_size import choose_step_size
 from dmtl.experiment._auto.mixed_setup import try_mixed_model
 from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, has_sparse_models, plan_empirical_bayes
-from dmtl.experiment._checked_run import datasets_of, settings_of, tasks_of, vary, with_settings
+from dmtl.experiment._checked_run import Plan, datasets_of, settings_of, tasks_of, vary, with_settings
+from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.registry import find
 from dmtl.experiment.specs import Given
 from dmtl.experiment.stages.data import GivenTasks
@@ -108,7 +108,8 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
     if has_rows and _needs_own_scales(plan, draft.config):
         reason = "each task has its own scale, because targets differ far more between tasks than within them."
         scales = [Decision(name, "own", reason, Notice.NOTE) for name in ("standardise", "targets")]
-        plan = replace(with_settings(plan, settings_of(plan).record(scales)))  # This copy shares no scaled rows.
+        settings = settings_of(plan).record(scales, revises=True)
+        plan = replace(with_settings(plan, settings))  # This copy shares no scaled rows.
     is_open = auto.step_size is None and "step_size" not in draft.config.tune
     if is_open and has_rows and method.lasting:
         step_size = choose_step_size(plan, auto.trust_majority)

@@ -28,16 +28,16 @@ from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.likelihood import Likelihood
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.data.sparse import entries
-from dmtl.experiment._checked_run import datasets_of, settings_of, tasks_of, with_settings
+from dmtl.experiment._checked_run import Plan, datasets_of, settings_of, tasks_of, with_settings
+from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment._planner.rounds import decide_relay_rounds
 from dmtl.experiment._row_subsets import add_subsets, fit_pooled_models
 from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.stages.data import GivenTasks
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES
 
-__all__ = ["SITE_SECRET", "gather_facts", "plan_mixed_model", "try_mixed_model"]
+__all__ = ["SITE_SECRET", "gather_facts", "plan_mixed_model", "renew_gossip", "try_mixed_model"]
 
 T = TypeVar("T")
 
@@ -58,7 +58,7 @@ def plan_mixed_model(method: MixedModel, draft: Draft) -> Plan:
     _check_settings(plan.config)
     if obstacle := _find_obstacle(plan, method, is_chosen_by_auto=False):
         raise CompatibilityError(f"'mixed-model' cannot run, because {obstacle}. Use 'auto'.")
-    return _add_gossip(_drop_disputed_scales(plan, draft), method, draft)[0]
+    return _add_gossip(_drop_disputed_scales(plan, draft), method, draft.config.rounds, draft.has_runner)[0]
 
 
 def try_mixed_model(method: MixedModel, draft: Draft) -> tuple[Plan, str]:
@@ -66,10 +66,20 @@ def try_mixed_model(method: MixedModel, draft: Draft) -> tuple[Plan, str]:
     plan = draft.assemble(method)
     if obstacle := _find_obstacle(plan, method, is_chosen_by_auto=True):
         return plan, obstacle
-    plan, needed = _add_gossip(_drop_disputed_scales(plan, draft), method, draft)
+    plan, needed = _add_gossip(_drop_disputed_scales(plan, draft), method, draft.config.rounds, draft.has_runner)
     if needed > plan.config.rounds:
         return plan, f"summaries need {needed} rounds on this graph and --rounds gives fewer"
     return plan, ""
+
+
+def renew_gossip(plan: Plan) -> Plan:
+    """Return a finished plan with a new session that takes the same rounds. It is collective."""
+    method = cast(MixedModel, plan.method)
+    if plan.steps_jointly:  # The folds matter only through the size of the messages, which sets the rounds of ranks.
+        method = replace(method, flooding="processes", validation_folds=0)
+    else:
+        method = replace(method, flooding="ranks")
+    return _add_gossip(plan, method, plan.config.rounds, has_runner=True)[0]
 
 
 def _drop_disputed_scales(plan: Plan, draft: Draft) -> Plan:
@@ -83,7 +93,7 @@ def _drop_disputed_scales(plan: Plan, draft: Draft) -> Plan:
     if not disputed:
         return plan
     reason = "the sites dispute the common scale, so the mixed model keeps the units of the data."
-    settings = settings_of(plan).record(Decision(name, "none", reason) for name in disputed)
+    settings = settings_of(plan).record([Decision(name, "none", reason) for name in disputed], revises=True)
     return replace(with_settings(plan, settings))  # This copy shares no scaled rows.
 
 
@@ -142,11 +152,11 @@ def _ask_for_offers(plan: Plan, design: Design) -> Sequence[tuple[bool, bool]]:
     return gather_facts(plan, "shares a summary", offer, tuple[bool, bool])
 
 
-def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int]:
+def _add_gossip(plan: Plan, method: MixedModel, given_rounds: int, has_runner: bool) -> tuple[Plan, int]:
     """Return the plan with the algorithm of honest ranks, and the rounds that this needs on the graph."""
     config = plan.config
     design = _describe_design(plan, method)
-    is_joint = _choose_joint_rounds(plan, method, design, draft)
+    is_joint = _choose_joint_rounds(plan, method, design, has_runner)
     is_former = true_format(config) < FIRST_FORMAT_WITH_SAMPLES
     links = plan.topology.mixing.links
     if is_former:
@@ -171,16 +181,16 @@ def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int
         schedule = plan_schedule(
             selection, count_passes(design), codec.record_bytes, plan.conditions, changing, is_former
         )
-    schedule = schedule.stretch(draft.config.rounds or (PACED_ROUNDS if config.pace else 0))
+    schedule = schedule.stretch(given_rounds or (PACED_ROUNDS if config.pace else 0))
     spec = config.algorithm | {"flooding": "processes" if is_joint else "ranks", "complete_rows": has_complete}
-    plan = decide_relay_rounds(plan, draft.config.rounds, schedule.rounds)
+    plan = decide_relay_rounds(plan, given_rounds, schedule.rounds)
     settings = settings_of(plan).spell_out(algorithm=spec)
     algorithm = Gossip(Session(codec, schedule, selection))
     setup = partial(_prepare, has_complete=has_complete, folds=method.validation_folds)
     return with_settings(plan, settings, algorithm=algorithm, setup=setup), schedule.rounds
 
 
-def _choose_joint_rounds(plan: Plan, method: MixedModel, design: Design, draft: Draft) -> bool:
+def _choose_joint_rounds(plan: Plan, method: MixedModel, design: Design, has_runner: bool) -> bool:
     """Return whether processes relay for their ranks; raise CompatibilityError if they are asked to and cannot."""
     obstacle = _find_obstacle_to_joint_rounds(plan, method)
     if method.flooding == "processes" and obstacle:
@@ -193,7 +203,7 @@ def _choose_joint_rounds(plan: Plan, method: MixedModel, design: Design, draft: 
     if plan.seat and plan.seat.delivers:  # Under MPI, a process for each task must not cost any summary.
         shares_processes |= count_affordable(ranks, design, True) < count_affordable(ranks, design, False)
     is_large = ranks > FEW_RANKS or ranks * design.parameters**2 > FEW_NUMBERS
-    return draft.has_runner and shares_processes and is_large and not obstacle
+    return has_runner and shares_processes and is_large and not obstacle
 
 
 def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:

@@ -20,9 +20,9 @@ from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Algorithm, Vec
 from dmtl.data.sparse import entries
 from dmtl.experiment._auto.mixed_setup import SITE_SECRET, gather_facts
-from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
+from dmtl.experiment._checked_run import Plan, datasets_of, tasks_of, vary
+from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment.config import Config, true_format
-from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.termination import GAP, parse_stop
 from dmtl.formats.table import FIRST_FORMAT_WITH_TRUST
 
@@ -30,7 +30,14 @@ if TYPE_CHECKING:  # They load much of scipy, which a run of the mixed model doe
     from dmtl.algorithms._empirical_bayes.judging import Judge
     from dmtl.algorithms._empirical_bayes.sealed import Sealed
 
-__all__ = ["find_obstacle_to_seals", "has_sparse_models", "list_obstacles", "make_author", "plan_empirical_bayes"]
+__all__ = [
+    "add_sealed_rounds",
+    "find_obstacle_to_seals",
+    "has_sparse_models",
+    "list_obstacles",
+    "make_author",
+    "plan_empirical_bayes",
+]
 
 MOST_PARAMETERS = 500_000
 """A rank holds up to 82 records, each with twice as many numbers."""
@@ -58,8 +65,14 @@ def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
             f"with more features than that. Here a task has {task.dim:,} parameters and {rows:,} rows. Give fewer, or "
             + advise("algorithm", "network-lasso", "use {}.")
         )
+    return add_sealed_rounds(plan, method)
+
+
+def add_sealed_rounds(plan: Plan, method: EmpiricalBayes) -> Plan:
+    """Return the plan with a new algorithm that relays sealed records. It is collective."""
     from dmtl.algorithms._empirical_bayes.sealed import Sealed
 
+    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
     seals = (FormerSeals if true_format(plan.config) < FIRST_FORMAT_WITH_TRUST else Seals)("empirical-bayes")
     return vary(plan, algorithm=Sealed.for_task(method, seals, task, bool(plan.config.shared_rows)), setup=_seal)
 

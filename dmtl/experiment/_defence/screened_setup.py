@@ -23,15 +23,15 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.experiment._auto.mixed_setup import gather_facts
 from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, list_obstacles, make_author
-from dmtl.experiment._checked_run import datasets_of, settings_of, tasks_of, with_settings
+from dmtl.experiment._checked_run import Plan, datasets_of, settings_of, tasks_of, vary, with_settings
 from dmtl.experiment._defence.auto_screen import is_auto
 from dmtl.experiment._defence.precedence import drop_conflicting_options
+from dmtl.experiment._planner.draft import Draft
 from dmtl.experiment._planner.rounds import decide_relay_rounds
 from dmtl.experiment.config import true_format
-from dmtl.experiment.plan import Draft, Plan
 from dmtl.formats.table import FIRST_FORMAT_WITH_SELECTION
 
-__all__ = ["plan_screened"]
+__all__ = ["add_screened_rounds", "plan_screened"]
 
 NEAREST = 128
 """A rank keeps the records of so many tasks."""
@@ -59,20 +59,29 @@ def plan_screened(method: Screenable, draft: Draft) -> Plan:
         return _plan_unscreened(method, draft, obstacle)
     if not task.intercepts < task.dim <= MOST_PARAMETERS:
         return _plan_unscreened(method, draft, f"it takes 2 to {MOST_PARAMETERS:,} parameters, and not {task.dim:,}")
+    plan = add_screened_rounds(plan, method, config.rounds)
+    return with_settings(plan, settings_of(plan).decide("algorithm", plan.config.algorithm, _VARIANT_NOTE, Notice.NOTE))
 
+
+def add_screened_rounds(plan: Plan, method: Screenable, given_rounds: int) -> Plan:
+    """Return the plan with a new session that relays signed records. It is collective.
+
+    If ``given_rounds`` is 0, the run gets the rounds that the records need on its graph.
+    """
+    config = plan.config
+    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
     links = plan.topology.mixing.links
     selection = Selection(links, min(NEAREST, links.size), tie_breaker=make_tie_breaker(config.seed, links.size))
     form = Form(method, selects=true_format(config) >= FIRST_FORMAT_WITH_SELECTION)
     codec = Codec(Seals("screened penalty"), 4 * (form.copies + 1) * (task.dim - task.intercepts) + 4, config.dtype)
     schedule = plan_schedule(selection, 1, codec.record_bytes, plan.conditions, plan.changing is not None, False)
     schedule = schedule._replace(passes=form.passes)  # A store holds one pass, so each is as short as a single one.
-    plan = decide_relay_rounds(plan, config.rounds, schedule.rounds)
+    plan = decide_relay_rounds(plan, given_rounds, schedule.rounds)
     warnings = plan.warnings
     if config.shared_rows:
         warnings += ("the tasks have the same rows, so the screened form may take their common noise for a signal.",)
     algorithm = Screened(Session(form, plan.info, codec, schedule, selection))
-    settings = settings_of(plan).decide("algorithm", plan.config.algorithm, _VARIANT_NOTE, Notice.NOTE)
-    return with_settings(plan, settings, algorithm=algorithm, warnings=warnings, setup=_seal)
+    return vary(plan, algorithm=algorithm, warnings=warnings, setup=_seal)
 
 
 def _plan_unscreened(method: Screenable, draft: Draft, obstacle: str) -> Plan:
@@ -83,7 +92,7 @@ def _plan_unscreened(method: Screenable, draft: Draft, obstacle: str) -> Plan:
     plan = draft.assemble(replace(cast(Any, method), screened=False))
     outcome = "only the last step limits an attack" if plan.config.personalise else "--screen auto has no effect"
     reason = f"{problem}. So {outcome}; 'auto' has a defence."
-    return with_settings(plan, settings_of(plan).decide(_SCREENED, False, reason, Notice.WARNING))
+    return with_settings(plan, settings_of(plan).decide(_SCREENED, False, reason, Notice.WARNING, revises=True))
 
 
 def _seal(plan: Plan) -> Mapping[int, Screened]:

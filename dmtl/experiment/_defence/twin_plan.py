@@ -9,14 +9,10 @@ import msgspec
 
 from dmtl.attacks.silent import Silent
 from dmtl.core._needs import Sharing
-from dmtl.core.types import Method
+from dmtl.core.lazy import is_instance_of
 from dmtl.data.collective import Collective, OwnRanks
-from dmtl.experiment._checked_run import vary
-from dmtl.experiment._defence.auto_screen import DefenceRules
+from dmtl.experiment._checked_run import Plan, vary
 from dmtl.experiment._defence.powerless import find_powerless
-from dmtl.experiment._planner.decisions import Settings
-from dmtl.experiment._planners import find_planner
-from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.stages.network import Byzantine
 
 __all__ = ["needs_twin", "plan_twin"]
@@ -44,18 +40,24 @@ def plan_twin(plan: Plan, collective: Collective | None) -> Plan:
     has_same_rows = all(attack and not poison for attack, poison in plan.byzantine.values())
     if not (has_same_rows and type(plan.task).__module__.startswith("dmtl.")) or plan.task.uses_device:
         twin = replace(twin)  # This copy shares no task.
-    method = _repeat_method(plan)
-    if plan_method := find_planner(method):  # Such a method keeps a session for each run.
-        assembled = twin
-        twin = plan_method(method, Draft(Settings(config, config), DefenceRules(), True, lambda *_: assembled))
+    twin = _renew_session(twin)
     twin.agree()
     return twin
 
 
-def _repeat_method(plan: Plan) -> Method:
-    """Return the method with which the twin takes the same rounds. Only the mixed model chooses how it relays."""
-    if plan.method._sharing is not Sharing.SEALED_SUMMARIES:
-        return plan.method
-    # The folds matter only through the size of the messages, which sets the rounds.
-    changes = {"flooding": "processes", "validation_folds": 0} if plan.steps_jointly else {"flooding": "ranks"}
-    return cast(Method, replace(cast(Any, plan.method), **changes))
+def _renew_session(twin: Plan) -> Plan:
+    """Return the twin with its own session if its method relays records, so that it shares none with the run."""
+    method = twin.method
+    if method._sharing is Sharing.SIGNED_MODELS:
+        from dmtl.experiment._defence.screened_setup import add_screened_rounds  # Other runs need not load these.
+
+        return add_screened_rounds(twin, cast(Any, method), twin.config.rounds)
+    if method._sharing is Sharing.SEALED_SUMMARIES:
+        from dmtl.experiment._auto.mixed_setup import renew_gossip
+
+        return renew_gossip(twin)
+    if is_instance_of(method, "dmtl.algorithms._empirical_bayes.method:EmpiricalBayes") and cast(Any, method).sealed:
+        from dmtl.experiment._auto.sealed_setup import add_sealed_rounds
+
+        return add_sealed_rounds(twin, cast(Any, method))
+    return twin

@@ -48,29 +48,39 @@ class Settings(NamedTuple):
             value = getattr(self.request, setting)
         return None if value == _OPEN_VALUES.get(setting, "auto") else value
 
-    def decide(self, setting: str, value: Any, reason: str, notice: Notice = Notice.CHECK) -> Settings:
-        """Give a setting its value, and record why. The caller applies a setting of a component to that component."""
+    def decide(
+        self, setting: str, value: Any, reason: str, notice: Notice = Notice.CHECK, *, revises: bool = False
+    ) -> Settings:
+        """Give a setting its value, and record why. The caller applies a setting of a component to that component.
+
+        With ``revises`` the record replaces any earlier one of that setting. Without it, a second record is a defect
+        of the planner, and raises RuntimeError.
+        """
+        other_decisions = [earlier for earlier in self.decisions if earlier.setting != setting]
+        if len(other_decisions) < len(self.decisions) and not revises:
+            raise RuntimeError(f"the planner has already decided {setting!r}. Pass revises=True to decide it again.")
         stated = None if setting in _ONLY_COMPLETED else self.find_stated(setting)
         if stated is not None and stated != value:
             decision = Decision(setting, value, reason, Notice.WARNING, stated)
         else:
             decision = Decision(setting, value, reason, notice)
-        others = [earlier for earlier in self.decisions if earlier.setting != setting]
-        settings = self._replace(decisions=(*others, decision))
+        settings = self._replace(decisions=(*other_decisions, decision))
         return settings.spell_out(**{setting: value}) if setting in Config.__struct_fields__ else settings
 
-    def record(self, decisions: Iterable[Decision]) -> Settings:
+    def record(self, decisions: Iterable[Decision], *, revises: bool = False) -> Settings:
         """Make several decisions in turn."""
         settings = self
         for decision in decisions:
-            settings = settings.decide(decision.setting, decision.value, decision.reason, decision.notice)
+            settings = settings.decide(
+                decision.setting, decision.value, decision.reason, decision.notice, revises=revises
+            )
         return settings
 
-    def change_method(self, method: M, decisions: list[Decision]) -> tuple[Settings, M]:
+    def change_method(self, method: M, decisions: list[Decision], *, revises: bool = False) -> tuple[Settings, M]:
         """Record decisions on the settings of a method, and return the method that has them."""
         values = {decision.setting.removeprefix(METHOD): decision.value for decision in decisions}
         changes = {name: value for name, value in values.items() if value != getattr(method, name)}
-        return self.record(decisions), replace(cast(Any, method), **changes) if changes else method
+        return self.record(decisions, revises=revises), replace(cast(Any, method), **changes) if changes else method
 
     def spell_out(self, **values: Any) -> Settings:
         """Write settings in the form in which they are stored, such as a component with all its declared defaults."""

@@ -59,7 +59,7 @@ def decide_relay_rounds(plan: Plan, given_rounds: int, needed_rounds: int) -> Pl
     """Give a method that relays records the rounds that it needs on the graph, or warn if the user gives fewer."""
     settings = settings_of(plan)
     if not given_rounds:
-        settings = settings.decide("rounds", needed_rounds, "all records have then crossed the graph.")
+        settings = settings.decide("rounds", needed_rounds, "all records have then crossed the graph.", revises=True)
     warning = describe_unfinished(plan.method, settings.config, needed_rounds)
     return with_settings(plan, settings, warnings=(*plan.warnings, warning) if warning else plan.warnings)
 
@@ -78,7 +78,7 @@ def agree_on_rounds(plan: Plan, situation: Situation) -> Plan:
         reason = "the ranks agree on the length beforehand, from the steps that they need to converge alone."
         if is_fixed:
             reason = f"the trials of --tune take {tuning_rounds} rounds, and the final run takes {training_rounds}."
-        settings = settings.decide("rounds", tuning_rounds + training_rounds, reason)
+        settings = settings.decide("rounds", tuning_rounds + training_rounds, reason, revises=True)
     return with_settings(plan, settings, last_third=tuning_rounds + 2 * training_rounds // 3)
 
 

@@ -1,6 +1,7 @@
 """The planner keeps the request, records its decisions, and never replaces a setting or a defence silently."""
 
 import tomllib
+from dataclasses import dataclass, replace
 
 import msgspec
 import numpy as np
@@ -9,7 +10,8 @@ import pytest
 from dmtl import Config, plan
 from dmtl.algorithms import Laplacian
 from dmtl.cli.check import examine
-from dmtl.experiment._planner.decisions import Settings
+from dmtl.experiment._defence.twin_plan import plan_twin
+from dmtl.experiment._planner.decisions import Decision, Settings
 from dmtl.experiment.config import digest, load, to_toml
 from dmtl.experiment.termination import FIXED
 from dmtl.results._advice import advise_on_loss
@@ -27,17 +29,8 @@ def list_overruled(run):
 
 @pytest.mark.parametrize("method", ["laplacian", "pdmm", "trace-norm", "auto", "resilient-mtl", "local"])
 @pytest.mark.parametrize("options", [{}, {"screen": "auto", "byzantine": 1}])
-def test_each_changed_setting_has_one_record_and_the_request_stays(method, options, monkeypatch):
-    revised = set()
-    decide = Settings.decide
-
-    def watch_decision(settings, setting, *arguments):
-        revised.update(earlier.setting for earlier in settings.decisions if earlier.setting == setting)
-        return decide(settings, setting, *arguments)
-
-    monkeypatch.setattr(Settings, "decide", watch_decision)
+def test_each_changed_setting_has_one_record_and_the_request_stays(method, options):
     run = make_plan(algorithm=method, **options)
-    assert revised <= {"rounds"}  # Only the length is estimated first, and revised once the tasks have been built.
     assert run.request == load(RUN | options | {"algorithm": method})
     values = {decision.setting: decision.value for decision in run.decisions}
     for key in ("personalise", "held_out", "rounds", "stop", "eval_every", "standardise", "targets", "screen"):
@@ -45,6 +38,73 @@ def test_each_changed_setting_has_one_record_and_the_request_stays(method, optio
     assert not list_overruled(run)
     report = "\n".join(line.text for lines in examine(run).values() for line in lines)
     assert [report.count(decision.reason) for decision in run.decisions] == [1] * len(values)
+
+
+def test_a_setting_is_decided_again_only_by_a_call_that_says_so():
+    request = load(RUN)
+    settings = Settings(request, request).decide("rounds", 10, "first.").decide("eval_every", 5, "other.")
+    with pytest.raises(RuntimeError, match="already decided 'rounds'"):
+        settings.decide("rounds", 20, "second.")
+    with pytest.raises(RuntimeError, match="already decided 'rounds'"):
+        settings.record([Decision("rounds", 10, "the same value.")])
+    revised = settings.decide("rounds", 20, "second.", revises=True)
+    assert revised.config.rounds == 20
+    assert revised.decisions == (Decision("eval_every", 5, "other."), Decision("rounds", 20, "second."))
+
+
+@dataclass(frozen=True)
+class Meddling(Laplacian):
+    """Its hook changes one setting that the planner has decided before, and one that it decides afterwards."""
+
+    def for_links(self, plain_links):
+        return replace(self, strength=2.0, solver="proximal")
+
+
+@pytest.mark.parametrize(
+    ("settings", "reasons"),
+    [
+        ({"algorithm": "mixed-model"}, {"rounds": "crossed the graph"}),
+        (
+            {"algorithm": "laplacian", "byzantine": 1, "screen": "median", "tune": "l2"},
+            {"rounds": "agree on the length"},
+        ),
+        (
+            {"algorithm": "trace-norm", "screen": "auto", "task": "hinge", "data": "synthetic:classes=2"},
+            {"algorithm.screened": "cannot take its"},
+        ),
+        (
+            {"algorithm": Meddling(strength="auto"), "task": "hinge", "data": "synthetic:classes=2"},
+            {"algorithm.strength": "suits the links", "algorithm.solver": "takes solver=proximal"},
+        ),
+    ],
+)
+def test_a_revised_setting_keeps_only_its_last_record(settings, reasons):
+    decisions = make_plan(**settings).decisions
+    for setting, words in reasons.items():
+        assert [words in decision.reason for decision in decisions if decision.setting == setting] == [True]
+
+
+@pytest.mark.parametrize(
+    ("options", "value"), [({}, "none"), ({"task": "mlp", "algorithm": "auto:step_size=0.01"}, "own")]
+)
+def test_auto_revises_a_common_scale_that_swamps_the_variation_of_most_tasks(options, value, tmp_path):
+    rng = np.random.default_rng(0)
+    sites = np.repeat(np.arange(6), 40)
+    columns = rng.normal(2000, 1, (len(sites), 2)) * np.where(sites < 4, 1e4, 1.0)[:, None]
+    path = tmp_path / "sites.csv"
+    np.savetxt(path, np.column_stack((sites, columns)), "%g", ",", header="site,x,y", comments="")
+    data = {"name": "file", "path": str(path), "target": "y", "task": "site"}
+    decisions = make_plan(**{"algorithm": "auto", "data": data, **options}).decisions
+    assert [decision.value for decision in decisions if decision.setting == "targets"] == [value]
+
+
+@pytest.mark.parametrize("method", ["mixed-model", "empirical-bayes:sealed=true", "trace-norm:screened=true"])
+def test_the_twin_of_a_method_that_relays_records_has_its_own_session_and_the_same_decisions(method):
+    run = make_plan(algorithm=method, byzantine=1)
+    twin = plan_twin(run, None)
+    assert type(twin.algorithm) is type(run.algorithm)
+    assert twin.algorithm is not run.algorithm
+    assert (twin.decisions, twin.config.rounds) == (run.decisions, run.config.rounds)
 
 
 @pytest.mark.parametrize(

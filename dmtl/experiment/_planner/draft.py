@@ -1,0 +1,33 @@
+"""The class ``Draft``, through which the planner of a method asks ``plan.py`` for checked plans."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from dmtl.core.types import Method
+from dmtl.experiment._checked_run import Plan
+from dmtl.experiment._defence.auto_screen import DefenceRules
+from dmtl.experiment._planner.decisions import Settings
+from dmtl.experiment.config import Config
+
+__all__ = ["Draft"]
+
+
+class Draft(NamedTuple):
+    """A run whose rows have been read and whose network stands, and which lacks its method."""
+
+    settings: Settings
+    rules: DefenceRules
+    has_runner: bool
+    """Whether dmtl drives all nodes of a process together. A user of ``plan`` may drive each by itself."""
+    plan_method: Callable[[Settings, Method], Plan]
+
+    @property
+    def config(self) -> Config:
+        """The configuration so far. Its rounds are still those that the user has asked for, or 0."""
+        return self.settings.config
+
+    def assemble(self, method: Method) -> Plan:
+        """Return the checked plan with a method."""
+        return self.plan_method(self.settings, method)
