@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import subprocess
 import sys
 from importlib import import_module
@@ -75,6 +76,22 @@ def test_each_former_path_is_the_module_of_its_successor_and_hides_no_file():
         assert all(hasattr(module, name) for name in paths.NAMES.get(former, ()))
     with pytest.raises(ModuleNotFoundError, match=r"dmtl\.penalties\.nothing"):
         import_module("dmtl.penalties.nothing")
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize(
+    ("module", "name"),
+    [
+        ("_auto.mixed.method", "Auto"),
+        ("_auto.wide.empirical_bayes", "EmpiricalBayes"),
+        ("_auto.networks._median_pull", "MedianPull"),
+        ("bayes.empirical_bayes", "EmpiricalBayes"),
+        ("coupled._median_pull", "MedianPull"),
+    ],
+)
+def test_a_pickle_finds_a_method_under_the_path_that_a_release_wrote(module, name):
+    pickled_class = f"cdmtl.algorithms.{module}\n{name}\n.".encode()
+    assert pickle.loads(pickled_class) is getattr(import_module("dmtl.algorithms"), name)
 
 
 def test_each_former_name_in_a_module_warns_and_gives_its_successor():
