@@ -1,1 +1,1 @@
-"""What the transports share: connections between ranks, their pace, and their failures."""
+"""Code that the transports share: connections between ranks, emulated delays, tracing and failure handling."""

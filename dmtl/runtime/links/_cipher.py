@@ -3,13 +3,13 @@
 Theory of operation
 -------------------
 GCM is safe only while no nonce is used twice under one key. Here a key belongs to one direction of one connection: it
-is derived from random numbers that both ends draw in the handshake (``arrivals``), and it is never stored. So an edge
-that is made again, a rank that returns and a resumed run all have new keys, although the key of their edge is the same.
-The nonce is the number of the record. Both ends count it and it is not sent, so a record that was repeated, left out or
-moved does not decrypt.
+is derived from random numbers that both ends draw in the handshake (``arrivals``), and it is never stored. So a
+reconnected edge, a returning rank and a resumed run all have new keys, although the long-term key of their edge is the
+same. The nonce is the number of the record. Both ends count the records and the number is not sent, so a record that
+was replayed, dropped or reordered does not decrypt.
 
 A payload is cut into records, because the library encrypts less than 2 GiB at a time. The kind of the frame is
-authenticated with each of them, and it fixes their number.
+authenticated with each record, and determines the number of records.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ import hmac
 __all__ = ["Cipher", "encrypted_length"]
 
 RECORD_BYTES = 2**20
-"""The most bytes of a payload that are encrypted at a time."""
+"""The maximum number of payload bytes that are encrypted at a time."""
 RECORDS_PER_KEY = 2**16
-"""The records after which both ends derive a new key: 64 GiB at most, since GCM weakens with the data under a key."""
+"""Both ends derive a new key after this many records (at most 64 GiB), since GCM weakens with the data per key."""
 _TAG_BYTES = 16
 _NONCE_BYTES = 12
 
 
 class Cipher:
-    """One end of one direction. The sender only encrypts with it, and the receiver only decrypts."""
+    """The cipher state at one end of one direction. The sender only encrypts, and the receiver only decrypts."""
 
     def __init__(self, secret: bytes) -> None:
         """``secret`` must never be used for another direction or connection."""
@@ -42,22 +42,22 @@ class Cipher:
             nonce = self._next_nonce()
             output += self._aes.encrypt(nonce, content[start : start + RECORD_BYTES], bytes([kind]))
 
-    def decrypt(self, kind: int, encrypted: memoryview) -> bytes | None:
+    def decrypt(self, kind: int, ciphertext: memoryview) -> bytes | None:
         """Return the payload of the next frame, or None if any part of it is not authentic."""
         from cryptography.exceptions import InvalidTag
 
         stride = RECORD_BYTES + _TAG_BYTES
         records = []
-        for start in range(0, len(encrypted), stride):
+        for start in range(0, len(ciphertext), stride):
             nonce = self._next_nonce()
             try:
-                records.append(self._aes.decrypt(nonce, encrypted[start : start + stride], bytes([kind])))
+                records.append(self._aes.decrypt(nonce, ciphertext[start : start + stride], bytes([kind])))
             except InvalidTag:
                 return None
         return b"".join(records)
 
     def _next_nonce(self) -> bytes:
-        """Count a record and return its nonce. This may renew the key."""
+        """Advance the record counter and return the next nonce. Renew the key when that is due."""
         self._records += 1
         if self._records % RECORDS_PER_KEY == 0:
             self._renew_key()
@@ -72,10 +72,10 @@ class Cipher:
 
 
 def encrypted_length(length: int) -> int:
-    """Return the bytes that a payload of that length takes on the wire."""
+    """Return the size in bytes of a payload of ``length`` bytes after encryption."""
     return length + _TAG_BYTES * len(_record_starts(length))
 
 
 def _record_starts(length: int) -> range:
-    """Return where the records of a payload begin. An empty payload has one, which authenticates the kind."""
+    """Return the offsets of a payload's records. An empty payload has one record, which authenticates the frame's kind."""
     return range(0, max(length, 1), RECORD_BYTES)

@@ -1,8 +1,8 @@
-"""The clock by which a process measures how long others keep it waiting.
+"""A clock for time-outs that does not count the time in which this process was suspended.
 
 A scheduler may suspend all processes of a job for hours. A process must not count that time as the silence of its
-neighbours, and nothing tells it reliably that it was stopped. But a waiting process looks at the clock many times in a
-second, so a long gap between two looks is time in which it did not listen. This clock leaves such gaps out. It serves
+neighbours, and it cannot detect reliably that it was stopped. But a waiting process reads the clock many times in a
+second, so a long gap between two readings is time in which it did not run. This clock leaves such gaps out. It serves
 only loops that read it at least every ``LONGEST_GAP`` seconds.
 """
 
@@ -13,7 +13,7 @@ from time import monotonic
 __all__ = ["LONGEST_GAP", "read_waiting_clock"]
 
 LONGEST_GAP = 0.5
-"""The most seconds by which the clock advances between two readings. It always advances, so every wait still ends."""
+"""The maximum advance in seconds between two readings. The clock always advances, so every wait still ends."""
 
 _last_reading = (monotonic(), 0.0)
 """The real time and the time of this clock. They are one object, so that threads and signal handlers need no lock."""

@@ -1,14 +1,16 @@
-"""Makes the missing edges of a rank, in whichever direction is open: at the start, at a return, after a partition.
+"""Establishes the missing TCP edges of a rank: at the start, when the rank returns, and after a network partition.
 
 Theory of operation
 -------------------
-Both ends of a missing edge call each other again and again, each in a thread, until one gets through. That thread only
-takes the first half of the handshake (``arrivals``), which commits nobody. The second half is taken between two
-rounds: the caller names the first round that it has not begun, the other end answers with its own, and the edge is
-used from the later one. The caller may not begin its round while it is ``asking``. The end that is ahead then waits
-until the other has caught up, so no message is ever used in another round than its own.
+Both ends of a missing edge repeatedly call (connect to) each other, each in a thread, until one gets through, so only
+one direction needs to be open. That thread performs only the first half of the handshake (``arrivals``), which commits
+neither end. The second half takes place between two rounds: the caller names the first round that it has not begun, the
+other end answers with its own, and the edge is used from the later one. The caller may not begin its round while it
+awaits that answer. The end that is ahead then waits until the other has caught up, so no message is ever used in
+another round than its own.
 
-If both ends ask at the same time, the call of the higher rank counts: the lower one answers it and drops its own.
+If both ends offer an edge at the same time, the call of the higher rank wins: the lower rank answers it and drops its
+own call.
 """
 
 from __future__ import annotations
@@ -27,10 +29,10 @@ from dmtl.runtime.links.link import Keyed
 __all__ = ["Connection", "Connector"]
 
 MOST_CALLS = 64
-"""Neighbours that a rank calls at a time."""
+"""The maximum number of neighbours that a rank calls concurrently."""
 SHORTEST_PAUSE = 0.25
 LONGEST_PAUSE = 4.0
-"""Seconds between two calls to a neighbour; the pause doubles with each call that fails."""
+"""The bounds in seconds on the pause between two calls to a neighbour. The pause doubles with each failed call."""
 
 
 class Connection(NamedTuple):
@@ -39,32 +41,33 @@ class Connection(NamedTuple):
     neighbour: int
     socket: Keyed
     first: int
-    """the round from which on it is used"""
+    """The first round in which the connection is used."""
     returns: bool
-    """whether the neighbour is a new process, which needs the last message of this rank"""
+    """Whether the neighbour is a new process, which needs the last message of this rank."""
 
 
 class Connector:
-    """The open port of a rank, and its own calls. No method waits."""
+    """Makes the outgoing calls of a rank and accepts the incoming ones on its listening port. No method blocks."""
 
     def __init__(self, arrivals: Arrivals, patience: float, may_begin: Callable[[int], bool] | None = None) -> None:
-        """A neighbour must answer within ``patience`` seconds, 0: without limit.
+        """A neighbour must answer within ``patience`` seconds, where 0 means no limit.
 
-        ``may_begin`` says whether an edge between two running ranks may begin in a round; by default in any.
+        ``may_begin`` returns whether an edge between two running ranks may begin in a given round. By default it may
+        begin in any round.
         """
         self.arrivals = arrivals
         self.failures: dict[int, int] = {}
-        """neighbour -> the number of calls that have failed since the last edge"""
+        """For each neighbour, the number of calls that have failed since the last successful connection."""
         self._patience = patience
         self._may_begin = may_begin or (lambda _: True)
         self._calls: dict[int, Future[Reached | None]] = {}
         self._asked: dict[int, tuple[Reached, float]] = {}
-        """neighbour -> the connection on which its answer is due, and by when"""
+        """For each neighbour that was offered an edge, the connection and the deadline for its answer."""
         self._next_call: dict[int, float] = {}
 
     @property
     def asking(self) -> bool:
-        """Whether a neighbour has been promised a round, and has not answered yet."""
+        """Whether a neighbour has been offered an edge and has not answered yet."""
         return bool(self._asked)
 
     def has_tried(self, neighbour: int) -> bool:
@@ -72,110 +75,120 @@ class Connector:
         return neighbour in self.failures or (neighbour in self._calls and self._calls[neighbour].done())
 
     def refuse_outdated(self) -> None:
-        """Raise EarlierReleaseError if a neighbour does not encrypt; for a rank that has not begun its rounds."""
-        if outdated := self.arrivals.outdated.copy():  # The threads of the calls add to it.
-            raise outdated[min(outdated)]
+        """Raise EarlierReleaseError if a neighbour does not encrypt. Call this only before the first round."""
+        if errors := self.arrivals.outdated.copy():  # The calling threads add entries.
+            raise errors[min(errors)]
 
     def call(self, neighbours: Collection[int]) -> None:
-        """Call those of the ``neighbours`` whose turn it is."""
+        """Start a connection attempt, in a thread, to each of the ``neighbours`` whose retry pause is over."""
         now = monotonic()
         for neighbour, call in list(self._calls.items()):
             if call.done() and call.result() is None:
                 self._fail(neighbour)
-        under_way = sum(not call.done() for call in self._calls.values())
-        # Those that have waited longest come first, or neighbours that never answer could keep out the others.
+        active_calls = sum(not call.done() for call in self._calls.values())
+        # The longest-waiting neighbours come first, or those that never answer could starve the others.
         for neighbour in sorted(neighbours, key=lambda neighbour: self._next_call.get(neighbour, 0.0)):
-            busy = neighbour in self._calls or neighbour in self._asked
-            if not busy and under_way < MOST_CALLS and now >= self._next_call.get(neighbour, 0.0):
-                under_way += 1
+            is_busy = neighbour in self._calls or neighbour in self._asked
+            if not is_busy and active_calls < MOST_CALLS and now >= self._next_call.get(neighbour, 0.0):
+                active_calls += 1
                 self._calls[neighbour] = call = Future()
                 Thread(target=self._reach, args=(neighbour, call), daemon=True).start()
 
-    def call_again(self, lost: Collection[int], round: int) -> None:
-        """Call the ``lost`` neighbours of a running rank and ask those that are reached, between two rounds."""
+    def call_again(self, lost_neighbours: Collection[int], round: int) -> None:
+        """Call the lost neighbours of a running rank, and offer an edge to each that is reached, between two rounds."""
         if not self._may_begin(round):
             self.hang_up()
             return
         contacts = self.arrivals.book.contacts
-        self.call([rank for rank in lost if rank in contacts and not contacts[rank][0].in_mpi_job])
+        self.call([rank for rank in lost_neighbours if rank in contacts and not contacts[rank][0].in_mpi_job])
         self.ask(round)
 
     def ask(self, round: int) -> None:
         """Offer an edge from ``round`` on to each neighbour that a call has reached."""
         for neighbour, call in list(self._calls.items()):
-            if call.done() and (reached := call.result()):
+            if call.done() and (candidate := call.result()):
                 del self._calls[neighbour]
-                self._asked[neighbour] = reached, monotonic() + (self._patience or inf)
-                reached.ask(round, self.arrivals.port)
+                self._asked[neighbour] = candidate, monotonic() + (self._patience or inf)
+                candidate.ask(round, self.arrivals.port)
 
-    def collect(self, missing: Collection[int], round: int) -> list[Connection]:
-        """Return the new connections to ``missing`` neighbours; ``round`` is the first that this rank has not begun."""
+    def collect(self, missing_neighbours: Collection[int], round: int) -> list[Connection]:
+        """Return the connections to missing neighbours whose handshake has just been completed.
+
+        ``round`` is the first round that this rank has not begun.
+        """
         connections = self._collect_answers(round)
-        expected = set(missing) - {one.neighbour for one in connections}
-        expected -= {neighbour for neighbour in self._asked if neighbour < self.arrivals.book.rank}
-        for arrival in self.arrivals.proven(expected):
+        expected_ranks = set(missing_neighbours) - {connection.neighbour for connection in connections}
+        expected_ranks -= {neighbour for neighbour in self._asked if neighbour < self.arrivals.book.rank}
+        for arrival in self.arrivals.proven(expected_ranks):
             if self._fits(round, arrival.round):
                 self._forget(arrival.rank)
                 self.arrivals.welcome(arrival, round)
-                first = max(round, arrival.round)
-                connections.append(Connection(arrival.rank, arrival.connection, first, arrival.round == RETURNING))
+                first_round = max(round, arrival.round)
+                connections.append(
+                    Connection(arrival.rank, arrival.connection, first_round, arrival.round == RETURNING)
+                )
             else:
                 arrival.connection.close()
         return connections
 
     def hang_up(self) -> None:
-        """End all calls."""
+        """Cancel all outgoing calls and open offers."""
         for neighbour in {*self._calls, *self._asked}:
             self._forget(neighbour)
 
     def close(self) -> None:
-        """End all calls and close the port."""
+        """Cancel all calls and close the listening port."""
         self.hang_up()
         self.arrivals.close()
 
     def _collect_answers(self, round: int) -> list[Connection]:
+        """Return the connections whose offer was accepted, and count refused or expired offers as failures."""
         connections = []
-        for neighbour, (reached, deadline) in list(self._asked.items()):
+        for neighbour, (candidate, deadline) in list(self._asked.items()):
             with suppress(OSError):
-                answer = reached.answer()
-                if answer is None and monotonic() < deadline:
+                answered_round = candidate.answer()
+                if answered_round is None and monotonic() < deadline:
                     continue
-                if answer is not None and self._fits(round, answer):
+                if answered_round is not None and self._fits(round, answered_round):
                     del self._asked[neighbour]
                     self._forget(neighbour)
-                    first = max(round, answer)
-                    connections.append(Connection(neighbour, reached.connection, first, answer == RETURNING))
+                    first_round = max(round, answered_round)
+                    connections.append(
+                        Connection(neighbour, candidate.connection, first_round, answered_round == RETURNING)
+                    )
                     continue
             self._fail(neighbour)
         return connections
 
     def _fits(self, own_round: int, other_round: int) -> bool:
-        """Return whether ranks that name these rounds get an edge; both ends find the same."""
+        """Return whether two ranks that are at these rounds may form an edge. Both ends get the same result."""
         if RETURNING in (own_round, other_round):
-            return own_round != other_round  # A returning rank needs one that knows the round.
+            return own_round != other_round  # A returning rank needs a neighbour that knows the round.
         return self._may_begin(max(own_round, other_round))
 
     def _reach(self, neighbour: int, call: Future[Reached | None]) -> None:
+        """Try each contact of a neighbour, and set the result of ``call`` to the connection, or to None on failure."""
         book = self.arrivals.book
-        reached = None
+        candidate = None
         try:
             for contact in book.contacts[neighbour]:
                 key = book.keys[neighbour]
-                if reached := reach(contact, key, book.rank, neighbour, self.arrivals.identity, self._patience):
+                if candidate := reach(contact, key, book.rank, neighbour, self.arrivals.identity, self._patience):
                     break
         except EarlierReleaseError as error:
             self.arrivals.outdated[neighbour] = error
         finally:
-            call.set_result(reached)
+            call.set_result(candidate)
 
     def _fail(self, neighbour: int) -> None:
+        """Drop a failed call, and schedule the next one with exponential back-off."""
         failures = self.failures.get(neighbour, 0)
         self._forget(neighbour)
         self.failures[neighbour] = failures + 1
         self._next_call[neighbour] = monotonic() + min(SHORTEST_PAUSE * 2 ** min(failures, 8), LONGEST_PAUSE)
 
     def _forget(self, neighbour: int) -> None:
-        """End the call to a neighbour, at whichever step it is."""
+        """Cancel the call to a neighbour at whichever stage it is, and reset the neighbour's count of failures."""
         self.failures.pop(neighbour, None)
         if neighbour in self._asked:
             self._asked.pop(neighbour)[0].connection.close()
@@ -184,5 +197,5 @@ class Connector:
 
 
 def _close(call: Future[Reached | None]) -> None:
-    if reached := call.result():
-        reached.connection.close()
+    if candidate := call.result():
+        candidate.connection.close()

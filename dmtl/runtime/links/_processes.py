@@ -1,4 +1,4 @@
-"""Notice that another process of this machine has ended, even if its number is used again."""
+"""Detects that another process of this machine has ended, even if its process ID is reused."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ __all__ = ["ProcessWatch", "watch_process"]
 
 _STATE = 0
 _START_TIME = 19
-"""Positions in ``/proc/PID/stat``, after the name of the program."""
+"""The indices of two fields in ``/proc/PID/stat``, counted after the name of the program."""
 
 
 class ProcessWatch:
-    """A process that was running when the watch began.
+    """A monitor for the end of one process, which was running when the monitor was created.
 
-    Polling a handle of the process is cheapest. Linux before 5.3, some containers and some builds of Python have no
-    such handles. There the process is looked up in ``/proc``, and recognised by the time at which it started.
+    Polling a handle of the process (a pidfd) is cheapest. Linux before 5.3, some containers and some builds of Python
+    have no such handles. There the process is looked up in ``/proc``, and recognised by the time at which it started.
     """
 
     def __init__(self, pid: int, start_time: bytes, handle: int | None) -> None:
@@ -46,7 +46,7 @@ class ProcessWatch:
 
 
 def watch_process(pid: int) -> ProcessWatch | None:
-    """Begin to watch a process. Return None if this is not Linux, or if no process has that number."""
+    """Return a monitor for a process, or None if this is not Linux or if no process has that ID."""
     try:
         return ProcessWatch(pid, b"", os.pidfd_open(pid))
     except (AttributeError, OSError, ValueError, OverflowError):
@@ -58,7 +58,8 @@ def watch_process(pid: int) -> ProcessWatch | None:
 
 
 def _read_status(pid: int) -> list[bytes]:
-    # The name of the program comes first and may hold anything.
+    """Return the fields of ``/proc/PID/stat`` that follow the name of the program."""
+    # The name of the program comes first and may contain any character.
     status = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
     if len(status) <= _START_TIME:
         raise ProcessLookupError(pid)

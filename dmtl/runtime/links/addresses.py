@@ -1,4 +1,4 @@
-"""The addresses of this host, and the port that a rank opens on one of them or on all."""
+"""Finds the network addresses of this host, and opens a rank's listening port on one or all of them."""
 
 from __future__ import annotations
 
@@ -26,18 +26,18 @@ __all__ = [
 ]
 
 RANK_ASSIGNMENT = "DMTL_SEAT"
-"""Environment variable that tells a rank its place in a network without MPI."""
+"""The environment variable by which a process receives its ``RankAssignment`` in a network without MPI."""
 AUTO = "auto"
 ALL = "all"
-"""values of the setting ``interface`` that name none"""
+"""The values of the setting ``interface`` that name no particular device or network."""
 BACKLOG = 1024
 
 _GET_ADDRESS = 0x8915
-"""request of Linux for the IPv4 address of a network device"""
+"""The ioctl request of Linux for the IPv4 address of a network device."""
 
 
 def machine() -> str:
-    """Return 14 hexadecimal digits that are equal for the processes which reach each other on loopback."""
+    """Return a machine ID of 14 hexadecimal digits, which is equal for processes that share a loopback device."""
     try:
         name = f"{Path('/proc/sys/kernel/random/boot_id').read_text()} {os.stat('/proc/self/ns/net').st_ino}"
     except OSError:  # Only Linux has this.
@@ -46,7 +46,7 @@ def machine() -> str:
 
 
 def interfaces() -> list[tuple[str, str]]:
-    """Return (device, address) for the addresses of this host, those of IPv4 first."""
+    """Return a (device, address) pair for each address of this host, IPv4 addresses first."""
     addresses = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for _, name in socket.if_nameindex():
@@ -56,7 +56,9 @@ def interfaces() -> list[tuple[str, str]]:
     with suppress(OSError):  # The host has no IPv6.
         for line in Path("/proc/net/if_inet6").read_text().splitlines():
             digits, *_, name = line.split()
-            if not (address := IPv6Address(int(digits, 16))).is_link_local:  # Another host could not name its link.
+            if not (
+                address := IPv6Address(int(digits, 16))
+            ).is_link_local:  # Another host could not use a link-local one.
                 addresses.append((name, str(address)))
     return addresses
 
@@ -66,26 +68,27 @@ def is_loopback(address: str) -> bool:
     return ip_address(address).is_loopback
 
 
-def address_of(interface: str, one_machine: bool) -> str:
-    """Return the address to listen on for the setting ``interface``, empty for all; raise ConfigError if there is none.
+def address_of(interface: str, is_single_machine: bool) -> str:
+    """Return the address to listen on for the setting ``interface``, or an empty string for all addresses.
 
-    ``one_machine``: all ranks of the job are on this one.
+    ``is_single_machine`` is true if all ranks of the job run on this machine. Raises ConfigError if no address is
+    suitable.
     """
     if interface in (AUTO, ALL):
-        return "127.0.0.1" if interface == AUTO and one_machine else ""
-    here = interfaces()
+        return "127.0.0.1" if interface == AUTO and is_single_machine else ""
+    host_interfaces = interfaces()
     try:
         network = ip_network(interface, strict=False)
-        matches = [address for _, address in here if ip_address(address) in network]
+        matches = [address for _, address in host_interfaces if ip_address(address) in network]
     except ValueError:
-        matches = [address for name, address in here if name == interface]
+        matches = [address for name, address in host_interfaces if name == interface]
     if not matches:
-        has = ", ".join(f"{name} ({address})" for name, address in here)
+        listing = ", ".join(f"{name} ({address})" for name, address in host_interfaces)
         raise ConfigError(
-            f"--interface is {interface!r}, and {socket.gethostname()} has no such address: it has {has}. "
+            f"--interface is {interface!r}, and {socket.gethostname()} has no such address: it has {listing}. "
             f"Give a device that all hosts have, a network such as 10.1.0.0/16, {ALL} or {AUTO}."
         )
-    if is_loopback(matches[0]) and not one_machine:
+    if is_loopback(matches[0]) and not is_single_machine:
         raise ConfigError(
             f"--interface is {interface!r}, which other hosts cannot reach, and the job has several. "
             f"Give a device of their common network, or {AUTO}."
@@ -94,7 +97,7 @@ def address_of(interface: str, one_machine: bool) -> str:
 
 
 def source_address(destination: str) -> str:
-    """Return the address from which this host reaches another one, empty if it has no route; sends nothing."""
+    """Return the local address that leads to ``destination``, or an empty string without a route. Nothing is sent."""
     family = socket.AF_INET6 if ":" in destination else socket.AF_INET
     with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
         probe.connect((destination, 1))
@@ -103,23 +106,25 @@ def source_address(destination: str) -> str:
 
 
 def open_port(address: str, port: int = 0) -> tuple[socket.socket, tuple[str, ...]]:
-    """Listen on an address, empty for all; return the socket and its addresses. Raises TransportError.
+    """Listen on ``address``, or on all addresses if it is empty, and return the socket and its addresses.
 
-    With ``port`` 0 the system chooses one.
+    With ``port`` 0 the system chooses a free port. Raises TransportError if the port cannot be opened.
     """
-    both = not address and socket.has_dualstack_ipv6()
-    family = socket.AF_INET6 if both or ":" in address else socket.AF_INET
+    is_dual_stack = not address and socket.has_dualstack_ipv6()
+    family = socket.AF_INET6 if is_dual_stack or ":" in address else socket.AF_INET
     try:
-        listener = socket.create_server((address, port), family=family, backlog=BACKLOG, dualstack_ipv6=both)
+        listener = socket.create_server((address, port), family=family, backlog=BACKLOG, dualstack_ipv6=is_dual_stack)
     except OSError as error:
-        which = f"port {port}" if port else "a port"
+        port_text = f"port {port}" if port else "a port"
         raise TransportError(
-            f"{socket.gethostname()} cannot open {which} on {address or 'its addresses'}: "
+            f"{socket.gethostname()} cannot open {port_text} on {address or 'its addresses'}: "
             f"{os.strerror(error.errno) if error.errno else error}. Give another {'--port' if port else '--interface'}."
         ) from None
     if address:
         return listener, (address,)
-    outer = [
-        candidate for _, candidate in interfaces() if not is_loopback(candidate) and (both or ":" not in candidate)
+    external_addresses = [
+        candidate
+        for _, candidate in interfaces()
+        if not is_loopback(candidate) and (is_dual_stack or ":" not in candidate)
     ]
-    return listener, ("127.0.0.1", *outer)
+    return listener, ("127.0.0.1", *external_addresses)

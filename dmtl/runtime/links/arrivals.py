@@ -1,9 +1,9 @@
-"""The handshake by which two neighbours get an edge over TCP, and the open port of a rank.
+"""The handshake by which two neighbours establish a TCP edge, and the listening port of a rank.
 
 Theory of operation
 -------------------
-The rank that calls and its neighbour show each other that they have the key of their edge (``contacts``) and run the
-same experiment:
+The calling (connecting) rank and its neighbour prove to each other that they have the key of their edge (``contacts``)
+and run the same experiment:
 
     caller      its rank, a random number, HMAC("hello")
     neighbour   a random number, HMAC("challenge")
@@ -15,14 +15,15 @@ HMAC over both random numbers, both ranks and the experiment. So nothing that wa
 connection, in the other direction or in another step.
 
 Both random numbers begin with ``ENCRYPTS``. Releases before 0.5.0 have the same handshake without that mark, and do not
-encrypt. Such a rank gets no edge, and since the HMACs cover the mark, its neighbour knows why.
+encrypt. Such a rank gets no edge, and since the HMACs cover the mark, its neighbour can report the reason.
 
 The edge is used from the later of the two rounds, and no other rank takes part. A rank that returns or joins has no
-round yet, and names ``RETURNING``. Only ``reach`` waits, and no other rank waits for the caller before it has asked.
+round yet, and names ``RETURNING``. Only ``reach`` blocks, and no other rank waits for the caller before the caller has
+offered a round.
 
-*Strangers* get no byte. In a round a rank accepts at most ``MOST`` connections and reads 68 bytes of each. It keeps at
-most ``MOST`` that have not said hello, for ``LONGEST`` seconds. The oldest makes room for a new one, so silent
-connections keep no neighbour out. Of those that have said hello it keeps ``EACH`` for a rank.
+*Unauthenticated callers* are sent nothing. In a round a rank accepts at most ``MOST`` connections and reads 68 bytes of
+each. It keeps at most ``MOST`` that have not sent a hello, for ``LONGEST`` seconds. The oldest makes room for a new
+one, so silent connections keep no neighbour out. Of the connections that have sent a hello it keeps ``EACH`` per rank.
 
 *Not covered.* The key proves that somebody may read the files of this user. A Byzantine rank of the same user may read
 them too, and take the place of a dead rank.
@@ -49,15 +50,15 @@ from dmtl.runtime.links.link import Keyed
 __all__ = ["RANK_ASSIGNMENT", "RETURNING", "Arrival", "Arrivals", "EarlierReleaseError", "Reached", "reach"]
 
 MOST = 64
-"""Connections that may be open without having said hello."""
+"""The maximum number of open connections that have not sent a hello yet."""
 EACH = 2
-"""Connections in the name of one rank that may be in the middle of the handshake."""
+"""The maximum number of connections per calling rank that may be in the middle of the handshake."""
 LONGEST = 10.0
-"""Seconds in which a connection must say hello, and for which a rank that is not expected may wait."""
+"""The seconds within which a connection must send its hello, and for which an unexpected rank may wait."""
 CONNECT = 5.0
-"""Seconds in which a host must answer."""
+"""The seconds within which a host must accept a connection."""
 TRIES = 3
-"""Connections to a port that hangs up: it may have made room before the hello arrived."""
+"""The number of attempts on a port that closes the connection: it may have evicted this one before the hello came."""
 RETURNING = -1
 """The round that a rank names before it has learnt the present one from its neighbours."""
 ENCRYPTS = b"AES-GCM1"
@@ -68,9 +69,9 @@ _RANK = 4
 _MAC = 32
 _HELLO = _RANK + _NONCE + _MAC
 _OFFER = struct.Struct("<qH")
-"""round and port of the caller"""
+"""The layout of the caller's offer: its round and its port."""
 _ANSWER = struct.Struct("<q")
-"""round of its neighbour"""
+"""The layout of the neighbour's answer: its round."""
 
 
 class EarlierReleaseError(TransportError):
@@ -78,7 +79,7 @@ class EarlierReleaseError(TransportError):
 
     @classmethod
     def of(cls, rank: int, neighbour: int) -> EarlierReleaseError:
-        """Return the error that ``rank`` has with that neighbour."""
+        """Return the error that ``rank`` reports about an outdated ``neighbour``."""
         return cls(
             f"rank {rank} makes no edge to rank {neighbour}, which runs dmtl 0.4 or earlier and does not encrypt its "
             f"messages: install the same release on all hosts, and resume the run as a whole."
@@ -86,7 +87,7 @@ class EarlierReleaseError(TransportError):
 
 
 class Reached:
-    """The caller's end of a connection to a neighbour that has proved itself."""
+    """The caller's end of a connection to an authenticated neighbour, before the two have agreed on a round."""
 
     def __init__(self, connection: socket.socket, secret: bytes) -> None:
         self.connection = Keyed(connection, _mac(secret, "inwards"), _mac(secret, "outwards"))
@@ -94,13 +95,13 @@ class Reached:
         self._records = _Records(self.connection)
 
     def ask(self, round: int, port: int) -> None:
-        """Ask for an edge from ``round`` on; the caller listens on ``port``."""
+        """Offer an edge from ``round`` on, and announce the ``port`` on which the caller listens."""
         offer = _OFFER.pack(round, port)
-        with suppress(OSError):  # The answer will show it.
+        with suppress(OSError):  # Reading the answer reveals the failure.
             self.connection.sendall(offer + _mac(self._secret, "proof", offer))
 
     def answer(self) -> int | None:
-        """Return the round that the neighbour names, None while it has not; raise OSError if it never will."""
+        """Return the round in the neighbour's answer, or None if that has not arrived. Raise OSError if it never will."""
         if not (record := self._records.read(_ANSWER.size + _MAC)):
             return None
         if not hmac.compare_digest(record[-_MAC:], _mac(self._secret, "welcome", record[:-_MAC])):
@@ -109,7 +110,7 @@ class Reached:
 
 
 class Arrival(NamedTuple):
-    """A caller that has proved itself, and waits for an answer."""
+    """An authenticated caller that has offered an edge and waits for the answer."""
 
     rank: int
     connection: Keyed
@@ -119,9 +120,10 @@ class Arrival(NamedTuple):
 
 
 def reach(contact: Contact, key: bytes, rank: int, neighbour: int, identity: str, patience: float) -> Reached | None:
-    """Connect ``rank`` to a neighbour, with the ``key`` of their edge; None if that is at none of its addresses.
+    """Connect ``rank`` to a neighbour, and authenticate the neighbour with the ``key`` of their edge.
 
-    Raises EarlierReleaseError if the neighbour does not encrypt.
+    Returns None if the neighbour is at none of the addresses of ``contact``. Raises EarlierReleaseError if the
+    neighbour does not encrypt.
     """
     for address in contact.routes():
         for _ in range(TRIES):
@@ -150,51 +152,54 @@ def reach(contact: Contact, key: bytes, rank: int, neighbour: int, identity: str
 
 
 class Arrivals:
-    """The open port of a rank, and the connections that have not been taken in yet."""
+    """The listening port of a rank, and the incoming connections whose handshake is not complete yet."""
 
     def __init__(self, listener: socket.socket, book: AddressBook, identity: str) -> None:
-        """``identity``: digest of what all ranks have in common."""
+        """``identity`` is a digest of the experiment, which must be equal on all ranks."""
         listener.setblocking(False)
         self.book = book
         self.identity = identity
         self.port: int = listener.getsockname()[1]
         self.outdated: dict[int, EarlierReleaseError] = {}
-        """the neighbours that have called or answered with a release that does not encrypt"""
+        """The error for each neighbour that has called or answered with a release that does not encrypt."""
         self._listener = listener
         self._open: list[_Visitor] = []
-        """the oldest first"""
+        """The connections in the middle of the handshake, oldest first."""
 
-    def proven(self, expected: Container[int]) -> list[Arrival]:
-        """Return the ranks in ``expected`` that have shown their proof; never waits."""
-        with suppress(OSError):  # Nobody is there, or the port is closed.
+    def proven(self, expected_ranks: Container[int]) -> list[Arrival]:
+        """Advance all handshakes without blocking, and return the expected callers that have sent a valid offer."""
+        with suppress(OSError):  # No connection is pending, or the port is closed.
             for _ in range(MOST):
                 self._open.append(_Visitor(self._listener.accept()[0]))
         if not self._open:
             return []
         arrivals = dict[int, Arrival]()
-        kept = []
+        pending_visitors = []
         counts = Counter[int | None]()
         for visitor in reversed(self._open):
-            sound = self._hear(visitor)
+            is_valid = self._hear(visitor)
             rank = visitor.rank
-            if sound and visitor.offer and rank is not None and rank in expected and rank not in arrivals:
+            if is_valid and visitor.offer and rank is not None and rank in expected_ranks and rank not in arrivals:
                 secret = visitor.secret
                 connection = Keyed(visitor.connection, _mac(secret, "outwards"), _mac(secret, "inwards"))
                 round, port = visitor.offer
                 arrivals[rank] = Arrival(rank, connection, secret, max(round, RETURNING), port)
-            # One that has proved itself stays, because this rank may not have noticed yet that the old edge is lost.
-            elif sound and monotonic() < visitor.deadline and counts[rank] < (MOST if rank is None else EACH):
+            # An authenticated caller stays, because this rank may not have noticed yet that the old edge is lost.
+            elif is_valid and monotonic() < visitor.deadline and counts[rank] < (MOST if rank is None else EACH):
                 counts[rank] += 1
-                kept.append(visitor)
+                pending_visitors.append(visitor)
             else:
                 visitor.connection.close()
-        self._open = kept[::-1]
+        self._open = pending_visitors[::-1]
         return list(arrivals.values())
 
     def welcome(self, arrival: Arrival, round: int) -> None:
-        """Take a caller in; ``round`` is the first that this rank has not begun."""
+        """Accept a caller's offer by answering with ``round``, the first round that this rank has not begun.
+
+        The new address of a returning caller is recorded in the address book.
+        """
         answer = _ANSWER.pack(round)
-        with suppress(OSError):  # It has gone again, which its link will show.
+        with suppress(OSError):  # The caller has disconnected, which its link will detect.
             arrival.connection.sendall(answer + _mac(arrival.secret, "welcome", answer))
             if arrival.round == RETURNING and arrival.port:
                 address = ip_address(arrival.connection.getpeername()[0])
@@ -209,24 +214,24 @@ class Arrivals:
         self._listener.close()
 
     def _hear(self, visitor: _Visitor) -> bool:
-        """Take the steps of the handshake that are possible now; return whether the visitor may stay."""
+        """Take the steps of the handshake that are possible now, and return whether the connection is still valid."""
         try:
             if visitor.offer:
-                return not visitor.read(1)  # This raises if the caller has hung up.
+                return not visitor.read(1)  # This raises if the caller has disconnected.
             if visitor.rank is None and (hello := visitor.read(_HELLO)):
                 rank = int.from_bytes(hello[:_RANK], "little")
-                theirs = hello[_RANK:-_MAC]
+                caller_nonce = hello[_RANK:-_MAC]
                 key = self.book.keys.get(rank)
                 if not (key and hmac.compare_digest(hello[-_MAC:], _mac(key, "hello", hello[:-_MAC]))):
                     return False
-                if not theirs.startswith(ENCRYPTS):
+                if not caller_nonce.startswith(ENCRYPTS):
                     self.outdated[rank] = EarlierReleaseError.of(self.book.rank, rank)
                     return False
-                ours = _draw_nonce()
+                local_nonce = _draw_nonce()
                 visitor.rank = rank
-                visitor.secret = _secret(key, theirs + ours, rank, self.book.rank, self.identity)
-                visitor.deadline = float("inf")  # It asks between two of its rounds, however slow they are.
-                visitor.connection.sendall(ours + _mac(visitor.secret, "challenge"))
+                visitor.secret = _secret(key, caller_nonce + local_nonce, rank, self.book.rank, self.identity)
+                visitor.deadline = float("inf")  # Its offer comes between two rounds, however slow.
+                visitor.connection.sendall(local_nonce + _mac(visitor.secret, "challenge"))
             elif visitor.rank is not None and (proof := visitor.read(_OFFER.size + _MAC)):
                 if not hmac.compare_digest(proof[-_MAC:], _mac(visitor.secret, "proof", proof[:-_MAC])):
                     return False
@@ -239,7 +244,7 @@ class Arrivals:
 
 
 class _Records:
-    """Reads records of known lengths from a connection, without waiting."""
+    """Reads records of known lengths from a connection, without blocking."""
 
     def __init__(self, connection: socket.socket) -> None:
         connection.setblocking(False)
@@ -247,7 +252,7 @@ class _Records:
         self._received = b""
 
     def read(self, length: int) -> bytes:
-        """Return the next record, empty while a part of it is missing; raise OSError if that will not come."""
+        """Return the next record, or empty bytes while it is incomplete. Raise OSError if the connection has ended."""
         with suppress(BlockingIOError):
             self._received += _part(self.connection, length - len(self._received))
         if len(self._received) < length:
@@ -258,16 +263,16 @@ class _Records:
 
 
 class _Visitor(_Records):
-    """A connection that has not been taken in."""
+    """An incoming connection whose handshake is not complete."""
 
     def __init__(self, connection: socket.socket) -> None:
         super().__init__(connection)
         self.deadline = monotonic() + LONGEST
         self.rank: int | None = None
-        """None before its hello"""
+        """The caller's rank, or None before its hello has arrived."""
         self.secret = b""
         self.offer: tuple[int, ...] = ()
-        """its round and port; empty before its proof"""
+        """The caller's round and port, or an empty tuple before its proof has arrived."""
 
 
 def _draw_nonce() -> bytes:
@@ -279,19 +284,20 @@ def _mac(key: bytes, purpose: str, content: bytes = b"") -> bytes:
 
 
 def _secret(key: bytes, nonces: bytes, rank: int, neighbour: int, identity: str) -> bytes:
-    """Return what only the two ends of this connection can compute."""
+    """Return the session secret, which only the two ends of this connection can compute."""
     return _mac(key, "secret", nonces + f"{rank} to {neighbour}: {identity}".encode())
 
 
 def _read(connection: socket.socket, length: int) -> bytes:
-    """Return exactly so many bytes; raise OSError if they do not come."""
-    received = b""
-    while len(received) < length:
-        received += _part(connection, length - len(received))
-    return received
+    """Return exactly ``length`` bytes from a connection. Raise OSError if they do not arrive."""
+    content = b""
+    while len(content) < length:
+        content += _part(connection, length - len(content))
+    return content
 
 
-def _part(connection: socket.socket, most: int) -> bytes:
-    if not (part := connection.recv(most)):
+def _part(connection: socket.socket, max_bytes: int) -> bytes:
+    """Return up to ``max_bytes`` bytes from a connection. Raise ConnectionError if the other end has closed it."""
+    if not (chunk := connection.recv(max_bytes)):
         raise ConnectionError("the other end has closed the connection")
-    return part
+    return chunk

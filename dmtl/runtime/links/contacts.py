@@ -1,8 +1,8 @@
 """How a rank reaches its neighbours: their addresses and ports, and the keys of its own edges.
 
 Each edge has one secret key, which only its two ends know. A rank keeps its ``AddressBook`` in a private file of its
-own run folder, so that it can return without any file of another host. Where hosts do share the folder, it also reads
-what its neighbours have written there: that is how a new rank gets its keys.
+own run folder, so that it can return without any file of another host. Where hosts do share the folder, a rank also
+reads the entries that its neighbours have written there: that is how a new rank gets its keys.
 """
 
 from __future__ import annotations
@@ -29,29 +29,30 @@ __all__ = ["KEY_BYTES", "AddressBook", "Contact", "listen", "new_key"]
 
 KEY_BYTES = 32
 MOST_ADDRESSES = 32
-"""Addresses of one host that its neighbours are told."""
+"""The maximum number of addresses that a rank announces to its neighbours."""
 
 
 class Contact(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Where a rank listens."""
+    """The addresses and the port on which a rank listens."""
 
     hosts: Annotated[tuple[str, ...], msgspec.Meta(max_length=MOST_ADDRESSES)]
-    """its addresses; some may lead nowhere from here"""
+    """The IP addresses of the rank, some of which may be unreachable from this host."""
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
     machine: str = ""
-    """see ``addresses.machine``"""
+    """The ID of the rank's machine, from ``addresses.machine``."""
     in_mpi_job: bool = False
-    """whether it is a rank of an MPI job, which takes in returning ranks and no running ones"""
+    """Whether the rank belongs to an MPI job. Such a rank accepts calls from returning ranks only."""
 
     def __post_init__(self) -> None:
-        """Raise ValueError for a name in place of an address."""
+        """Raise ValueError if a host is a name and not an IP address."""
         for address in self.hosts:
             ip_address(address)
 
     def routes(self) -> list[str]:
         """Return the addresses that may lead to the rank from here.
 
-        Two hosts have some addresses in common, those of loopback and of bridges for containers.
+        For a rank on another machine, addresses that this host has too are left out, such as those of loopback and of
+        bridges for containers.
         """
         if self.machine == machine():
             return list(self.hosts)
@@ -63,29 +64,29 @@ class _Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     rank: int
     contact: Contact | None
-    """None: the rank has left"""
+    """The contact of the rank, or None if the rank has left."""
     keys: dict[int, bytes] = {}
     neighbours: dict[int, list[Contact]] = {}
 
 
 @dataclass
 class AddressBook:
-    """What one rank needs to connect to its neighbours."""
+    """The contacts and keys that one rank needs to connect to its neighbours. ``own`` is the rank's own contact."""
 
     rank: int
     own: Contact | None = None
     keys: dict[int, bytes] = field(default_factory=dict)
-    """neighbour -> the key of their edge"""
+    """The secret key of the edge to each neighbour."""
     contacts: dict[int, list[Contact]] = field(default_factory=dict)
-    """neighbour -> where it may listen, the likeliest first"""
+    """The possible contacts of each neighbour, the likeliest first."""
     folder: Path | None = None
-    """where the book is kept up to date; None: nowhere"""
+    """The run folder in which the book is kept up to date, or None if it is not stored."""
 
     @classmethod
     def read(cls, folder: Path, rank: int, neighbours: Collection[int]) -> AddressBook:
-        """Return what a run folder knows of a rank's edges; neighbours that are known to have left have no contact."""
+        """Read a rank's address book from a run folder. Neighbours that are known to have left get no contact."""
         book = cls(rank)
-        published = dict[int, list[Contact]]()
+        published_contacts = dict[int, list[Contact]]()
         for entry, has_left in _last_entries(folder):
             if entry.rank == rank:
                 book.own = entry.contact
@@ -94,12 +95,12 @@ class AddressBook:
                     book.contacts.setdefault(neighbour, []).extend(contacts)
             elif rank in entry.keys:
                 book.keys[entry.rank] = entry.keys[rank]
-                contacts = published.setdefault(entry.rank, [])
+                contacts = published_contacts.setdefault(entry.rank, [])
                 if entry.contact and not has_left:
                     contacts.append(entry.contact)
         book.contacts = {
             neighbour: contacts
-            for neighbour, contacts in (book.contacts | published).items()
+            for neighbour, contacts in (book.contacts | published_contacts).items()
             if contacts and neighbour in neighbours and neighbour in book.keys
         }
         return book
@@ -113,18 +114,20 @@ class AddressBook:
             self._append(_Entry(self.rank, self.own, self.keys, self.contacts))
 
     def note_move(self, neighbour: int, address: str, port: int) -> None:
-        """Take note that a neighbour has returned from that ``address``, and listens on that ``port``."""
+        """Record that a neighbour has returned from ``address`` and now listens on ``port``."""
         contact = Contact((address,), port, machine() if _is_own(address) else "")
-        earlier = [known for known in self.contacts.get(neighbour, [])[:1] if not known.in_mpi_job]
-        if earlier and earlier[0].port == port and address in earlier[0].routes():
+        former_contacts = [
+            former_contact for former_contact in self.contacts.get(neighbour, [])[:1] if not former_contact.in_mpi_job
+        ]
+        if former_contacts and former_contacts[0].port == port and address in former_contacts[0].routes():
             return
-        self.contacts[neighbour] = [contact, *earlier]
+        self.contacts[neighbour] = [contact, *former_contacts]
         with suppress(OSError):  # The next evaluation reports a full disk.
             self._append(_Entry(self.rank, self.own, self.keys, self.contacts))
 
     def note_leave(self) -> None:
-        """Write that this rank listens no longer."""
-        with suppress(OSError):  # Its closed port says the same.
+        """Record in the run folder that this rank no longer listens."""
+        with suppress(OSError):  # Callers also see this from the closed port.
             self._append(_Entry(self.rank, None))
 
     def _append(self, entry: _Entry) -> None:
@@ -146,7 +149,10 @@ def new_key() -> bytes:
 
 
 def listen(address: str, port: int = 0) -> tuple[socket.socket, Contact]:
-    """Open a port, 0 for any, on an address of this host, empty for all; return it and how to reach it."""
+    """Open a listening port, and return its socket and its contact.
+
+    An empty ``address`` means all addresses of this host, and ``port`` 0 means any free port.
+    """
     listener, hosts = open_port(address, port)
     return listener, Contact(hosts[:MOST_ADDRESSES], listener.getsockname()[1], machine())
 
@@ -171,7 +177,7 @@ def _last_entries(folder: Path) -> Iterator[tuple[_Entry, bool]]:
 
 
 def _is_own(address: str) -> bool:
-    return is_loopback(address) or any(address == own for _, own in interfaces())
+    return is_loopback(address) or any(address == local_address for _, local_address in interfaces())
 
 
 def _is_private(status: os.stat_result) -> bool:

@@ -1,4 +1,4 @@
-"""Why an edge was given up, and which ranks MPI knows to be dead."""
+"""The reasons for giving up an edge, and the detection of dead ranks by MPI."""
 
 from __future__ import annotations
 
@@ -33,40 +33,41 @@ FLOODS = "sent more than it was asked for"
 TOO_LONG = "sent a message that is too long"
 
 OnLoss = Callable[[int, LostEdge], None]
-"""Called with a neighbour whose edge was given up."""
+"""A callback that takes a neighbour whose edge was given up, and the record of that loss."""
 
 
 def describe_silence(seconds: float) -> str:
-    """Return why an edge is given up whose other end has not answered for so long."""
+    """Return the reason for giving up an edge whose other end has not answered for ``seconds``."""
     return mark(Kind.SILENCE, f"did not answer for {seconds:.0f} s")
 
 
 def fault_tolerant(environment: Mapping[str, str] = os.environ) -> bool:
-    """Return whether this job was started so that it outlives its ranks (``mpirun --with-ft ulfm``)."""
+    """Return whether this job was started so that it survives the death of a rank (``mpirun --with-ft ulfm``)."""
     return environment.get("OMPI_MCA_mpi_ft_enable", "0").lower() in ("1", "true", "yes")
 
 
 def failed_ranks(comm: MPI.Intracomm) -> list[int]:
-    """Return the ranks of ``comm`` that this process knows to be dead; local, and empty where MPI cannot tell.
+    """Return the ranks of ``comm`` that this process knows to be dead. The call is not collective.
 
-    MPI learns of a death while it passes messages, so a process that never communicates never knows.
+    The list is empty if the MPI library does not report failures. MPI learns of a death while it passes messages, so a
+    process that never communicates never knows.
     """
     try:
-        failed = comm.Get_failed()
+        failed_group = comm.Get_failed()
     except RuntimeError:  # MPI.Exception and NotImplementedError both derive from it.
         return []
     ranks: list[int] = []
-    if failed.size:
+    if failed_group.size:
         # MPI numbers the members of a group anew, so they are translated to ranks of the communicator.
         members = comm.Get_group()
-        ranks = sorted(failed.Translate_ranks(None, members))
+        ranks = sorted(failed_group.Translate_ranks(None, members))
         members.Free()
-    failed.Free()
+    failed_group.Free()
     return ranks
 
 
 def pid_space() -> int:
-    """Return the name space of this process's number: ranks in containers have one each."""
+    """Return the ID of this process's PID namespace, or 0 if there is none. Ranks in containers have one each."""
     try:
         return os.stat("/proc/self/ns/pid").st_ino
     except OSError:  # Only Linux has this.
@@ -74,12 +75,14 @@ def pid_space() -> int:
 
 
 def name_ranks(ranks: Iterable[int]) -> str:
-    """Return "rank 3" or "ranks 3, 5" for a message."""
+    """Return a text such as "rank 3" or "ranks 3, 5" for a message to the user."""
     numbers = [str(rank) for rank in ranks]
     return f"rank {numbers[0]}" if len(numbers) == 1 else f"ranks {', '.join(numbers)}"
 
 
-def log_stall(rank: int, seconds: float, late: Sequence[int], round: int) -> None:
-    """Log which ranks this one waits for, so that a person sees which rank hangs."""
-    whom = name_ranks(late) if late else "its messages to be received"
-    logging.getLogger("dmtl").warning("dmtl: rank %d has waited %.0f s for %s in round %d.", rank, seconds, whom, round)
+def log_stall(rank: int, seconds: float, late_ranks: Sequence[int], round: int) -> None:
+    """Log the ranks that this one waits for, so that the user can see which rank hangs."""
+    awaited_text = name_ranks(late_ranks) if late_ranks else "its messages to be received"
+    logging.getLogger("dmtl").warning(
+        "dmtl: rank %d has waited %.0f s for %s in round %d.", rank, seconds, awaited_text, round
+    )

@@ -2,12 +2,12 @@
 
 Theory of operation
 -------------------
-A frame is one byte for its kind, and an encrypted payload whose length follows from the kind. So a receiver knows how
-much may come before it reads, and a neighbour that sends anything else loses its edge. At most one message more than
-the present one is read ahead; the rest stays in the socket, and a flood stops at the sender.
+A frame is one byte for its kind, and an encrypted payload whose length follows from the kind. So a receiver knows the
+size of a frame before it reads the payload, and a neighbour that sends anything else loses its edge. At most one
+message more than the present one is read ahead; the rest stays in the socket, and a flood stops at the sender.
 
-Every frame passes through the cipher of its direction (``_cipher``). So a frame that was changed, repeated, left out,
-moved, sent back or taken from another connection ends the edge, before anything in it is used. The network sees the
+Every frame passes through the cipher of its direction (``_cipher``). So a frame that was changed, replayed, dropped,
+reordered, reflected or taken from another connection ends the edge, before anything in it is used. The network sees the
 kind, the length and the time of a frame.
 
 TCP keeps frames in order, so the n-th message on a link belongs to the n-th round in which the link is used, and no
@@ -35,62 +35,62 @@ _PAUSE = 1e-3
 
 
 class Keyed(socket.socket):
-    """A connection whose ends have proved themselves, with the keys of its two directions."""
+    """A socket whose two ends are authenticated, with one cipher for each direction."""
 
-    def __init__(self, connection: socket.socket, sending: bytes, receiving: bytes) -> None:
-        """Take over a ``connection``."""
+    def __init__(self, connection: socket.socket, send_secret: bytes, receive_secret: bytes) -> None:
+        """Take over a ``connection``. ``send_secret`` and ``receive_secret`` are the secrets of the two directions."""
         timeout = connection.gettimeout()
         super().__init__(fileno=connection.detach())
         self.settimeout(timeout)
-        self.sending = Cipher(sending)
-        self.receiving = Cipher(receiving)
+        self.sending = Cipher(send_secret)
+        self.receiving = Cipher(receive_secret)
 
 
 class Link:
-    """One end of an edge between two processes."""
+    """One end of a TCP edge between two processes."""
 
     def __init__(self, connection: Keyed, size: int) -> None:
-        """``size``: bytes of a message."""
+        """``size`` is the length of each message in bytes."""
         connection.setblocking(False)
-        with suppress(OSError):  # Some systems refuse it once the other end has gone, which reading will show.
+        with suppress(OSError):  # Some systems refuse this once the other end has gone, which a read detects.
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket = connection
-        payloads = {_MESSAGE: size, _HEARTBEAT: _CHAIN_BYTES, _END: 0, _DROP: 0}
-        self._lengths = {kind: 1 + encrypted_length(length) for kind, length in payloads.items()}
-        """kind -> bytes of a whole frame"""
+        payload_bytes = {_MESSAGE: size, _HEARTBEAT: _CHAIN_BYTES, _END: 0, _DROP: 0}
+        self._lengths = {kind: 1 + encrypted_length(length) for kind, length in payload_bytes.items()}
+        """The length in bytes of a whole frame of each kind."""
         self._ahead = 2 * max(self._lengths.values())
-        """bytes that are read before they are needed"""
+        """The number of buffered bytes at which reading from the socket pauses."""
         self._outgoing = bytearray()
         self._incoming = bytearray()
         self._closed = ""
         self.failure = ""
-        """why no message will come any more; empty while one may"""
+        """The reason why no more messages will arrive, or an empty string while the link works."""
         self.finished = False
-        """whether the other end has sent its last message"""
+        """Whether the other end has sent its last message."""
         self.last_sign = read_waiting_clock()
-        """when anything arrived last"""
+        """The time at which data last arrived, on the clock of ``read_waiting_clock``."""
         self.chain = 0
-        """number of waiting ranks behind the neighbour, by its last heartbeat"""
+        """The number of waiting ranks behind the neighbour, according to its last heartbeat."""
 
     def fileno(self) -> int:
-        """Return the file descriptor, to wait for."""
+        """Return the file descriptor of the socket, for polling."""
         return self._socket.fileno()
 
     @property
     def flushed(self) -> bool:
-        """Whether everything sent has left this process."""
+        """Whether no bytes remain to be sent, because all have left this process or the link has failed."""
         return not self._outgoing or bool(self.failure)
 
     def send(self, message: bytes) -> None:
-        """Send a message; returns at once."""
+        """Send a message without blocking."""
         self._send(_MESSAGE, message)
 
-    def heartbeat(self, chain: int) -> None:
-        """Tell the neighbour that this rank waits, with ``chain`` waiting ranks behind it."""
-        self._send(_HEARTBEAT, min(chain, 2**15).to_bytes(_CHAIN_BYTES, "little"))
+    def heartbeat(self, chain_length: int) -> None:
+        """Notify the neighbour that this rank is alive and waiting, with ``chain_length`` waiting ranks behind it."""
+        self._send(_HEARTBEAT, min(chain_length, 2**15).to_bytes(_CHAIN_BYTES, "little"))
 
     def receive(self) -> bytes | None:
-        """Return the next message; None if it has not arrived, or never will."""
+        """Return the next message, or None if it has not arrived or never will."""
         self.progress()
         while self._incoming:
             kind = self._incoming[0]
@@ -100,8 +100,8 @@ class Link:
             end = self._lengths[kind]
             if len(self._incoming) < end:
                 break
-            with memoryview(self._incoming)[1:end] as encrypted:
-                payload = self._socket.receiving.decrypt(kind, encrypted)
+            with memoryview(self._incoming)[1:end] as ciphertext:
+                payload = self._socket.receiving.decrypt(kind, ciphertext)
             del self._incoming[:end]
             if payload is None:
                 self._fail(FORGED)
@@ -119,14 +119,14 @@ class Link:
         return None
 
     def wait(self, seconds: float) -> bytes | None:
-        """Return the next message, for which it waits up to ``seconds``; None if it does not come."""
-        end = monotonic() + seconds
-        while (message := self.receive()) is None and not self.failure and monotonic() < end:
+        """Wait up to ``seconds`` for the next message and return the message, or None if it does not arrive."""
+        deadline = monotonic() + seconds
+        while (message := self.receive()) is None and not self.failure and monotonic() < deadline:
             sleep(_PAUSE)
         return message
 
     def progress(self) -> None:
-        """Send and receive as much as is possible without waiting."""
+        """Send and receive as many bytes as possible without blocking."""
         if self.failure:
             return
         try:
@@ -134,14 +134,14 @@ class Link:
                 del self._outgoing[: self._socket.send(self._outgoing)]
         except BlockingIOError:
             pass
-        except OSError:  # Reading finds that out too, after the neighbour's last frames.
+        except OSError:  # Reading detects the failure too, after the neighbour's last frames.
             self._outgoing.clear()
         try:
             while len(self._incoming) < self._ahead and not self._closed:
-                received = self._socket.recv(min(_READ, self._ahead))
-                self._incoming += received
+                chunk = self._socket.recv(min(_READ, self._ahead))
+                self._incoming += chunk
                 self.last_sign = read_waiting_clock()
-                if not received:
+                if not chunk:
                     self._closed = DIED
         except BlockingIOError:
             pass
@@ -149,11 +149,14 @@ class Link:
             self._closed = DIED
 
     def finish(self) -> None:
-        """Tell the neighbour that no message follows."""
+        """Notify the neighbour that no further message follows."""
         self._send(_END, b"")
 
     def drop(self) -> None:
-        """Close the connection, and tell a neighbour that wakes up later that this rank has not died."""
+        """Give up the edge and close the connection.
+
+        A neighbour that wakes up later learns that this rank has not died.
+        """
         self._send(_DROP, b"")
         self.close()
 
@@ -168,8 +171,8 @@ class Link:
             self._socket.sending.encrypt(kind, payload, self._outgoing)
             self.progress()
 
-    def _fail(self, why: str) -> None:
-        self.failure = self.failure or why
+    def _fail(self, reason: str) -> None:
+        self.failure = self.failure or reason
         self._outgoing.clear()
         self._incoming.clear()
         self._socket.close()

@@ -14,21 +14,21 @@ from dmtl.network.conditions import Conditions
 __all__ = ["Delay", "DelayedSource", "ExchangeWrapper", "PacedExchange", "Source"]
 
 Delay = Callable[[int, int], float]
-"""(source, number of its message as received here) -> seconds in flight; infinity: lost"""
+"""Maps a source and the count of messages received from it to the next one's delay in seconds, infinite if lost."""
 
 
 class Source(Protocol):
-    """This rank's end of an edge from an in-neighbour. No method waits, none raises."""
+    """This rank's end of an asynchronous edge from an in-neighbour. No method blocks or raises."""
 
     @property
     def finished(self) -> bool:
         """Whether the message that was read last was its sender's last."""
 
     def read(self, out: Mat) -> bool:
-        """Copy the newest message to ``out`` (f, d); return False, and leave ``out`` as it is, if there is none."""
+        """Copy the newest message to ``out`` (f, d) and return True. Without a new message, only return False."""
 
     def failure(self) -> str:
-        """Return why no message will come any more; empty while one may."""
+        """Return the reason why no more messages will arrive, or an empty string while the edge works."""
 
 
 class DelayedSource:
@@ -39,7 +39,7 @@ class DelayedSource:
         self._delay = delay
         self._count = 0
         self._in_flight: deque[tuple[float, Mat]] = deque()
-        """(when it arrives, message), in the order of arrival; messages that a newer one overtakes are dropped"""
+        """The (arrival time, message) pairs in order of arrival. Messages that a newer one overtakes are dropped."""
 
     @property
     def finished(self) -> bool:
@@ -47,32 +47,35 @@ class DelayedSource:
         return self._source.finished and not self._in_flight
 
     def read(self, out: Mat) -> bool:
-        """Copy the newest message that has arrived to ``out`` (f, d), and delay what its sender has sent since."""
+        """Put the sender's new message in flight, and copy the newest message whose delay is over to ``out`` (f, d).
+
+        Returns whether ``out`` has received a new message.
+        """
         now = monotonic()
-        fresh = out.copy()  # ``out`` must stay as it is until the message arrives
-        if self._source.read(fresh):
-            # A last message is never lost: in place of a sender that would repeat it until it arrived.
+        message = out.copy()  # ``out`` must not change until the message arrives.
+        if self._source.read(message):
+            # The last message is never lost. This models a sender that repeats it until it arrives.
             seconds = self._delay(self._count)
-            arrival = now + (0.0 if self._source.finished and seconds == float("inf") else seconds)
+            arrival_time = now + (0.0 if self._source.finished and seconds == float("inf") else seconds)
             self._count += 1
-            if arrival < float("inf"):
+            if arrival_time < float("inf"):
                 # Of two messages only the newer one counts, even if the older one arrives last.
-                while self._in_flight and self._in_flight[-1][0] >= arrival:
+                while self._in_flight and self._in_flight[-1][0] >= arrival_time:
                     self._in_flight.pop()
-                self._in_flight.append((arrival, fresh))
-        new = False
+                self._in_flight.append((arrival_time, message))
+        has_new_message = False
         while self._in_flight and self._in_flight[0][0] <= now:
             out[...] = self._in_flight.popleft()[1]
-            new = True
-        return new
+            has_new_message = True
+        return has_new_message
 
     def failure(self) -> str:
-        """Return why no message will come any more; empty while one may, or is in flight."""
+        """Return the reason why no more messages will arrive, or an empty string while one may come or is in flight."""
         return "" if self._in_flight else self._source.failure()
 
 
 class ExchangeWrapper(Exchange):
-    """An exchange around another one. It forwards everything but ``send`` and ``receive``."""
+    """An exchange that wraps another one, and forwards all calls except ``send`` and ``receive`` to it."""
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
@@ -88,7 +91,7 @@ class ExchangeWrapper(Exchange):
         self._exchange.give_up(rank, why)
 
     def drain(self) -> None:
-        """Discard what lost neighbours still send."""
+        """Discard the messages that lost neighbours still send."""
         self._exchange.drain()
 
     def leave(self) -> None:
@@ -101,12 +104,12 @@ class ExchangeWrapper(Exchange):
 
 
 class PacedExchange(ExchangeWrapper):
-    """An exchange that makes a rank slow and synchronous messages late, and stops a run after some time."""
+    """An exchange that slows a rank down, delays synchronous messages, and stops the run at a time limit."""
 
     def __init__(
         self, exchange: Exchange, view: View, conditions: Conditions, stop: Stop, seconds: float = 0.0
     ) -> None:
-        """``seconds``: when to set ``stop`` to 0, 0: never."""
+        """After ``seconds``, the round of ``stop`` is set to 0, which ends the run. 0 seconds means no time limit."""
         super().__init__(exchange)
         self._view = view
         self._conditions = conditions
@@ -118,9 +121,9 @@ class PacedExchange(ExchangeWrapper):
 
     def send(self, outbox: Outbox) -> None:
         """Sleep for as long as a slower rank would still compute, then send."""
-        # The time since the last receive is what this rank has computed for.
-        took = monotonic() - self._began
-        sleep(max(0.0, self._factor * max(took, self._conditions.pace) - took))
+        # This rank has been computing since the last receive.
+        compute_seconds = monotonic() - self._began
+        sleep(max(0.0, self._factor * max(compute_seconds, self._conditions.pace) - compute_seconds))
         self._exchange.send(outbox)
 
     def exclude(self, seconds: float) -> None:
@@ -128,14 +131,14 @@ class PacedExchange(ExchangeWrapper):
         self._began += seconds
 
     def receive(self) -> Inbox:
-        """Receive; on a synchronous exchange sleep for as long as the slowest message is in flight."""
+        """Receive the messages. On a synchronous exchange, also sleep for the delay of the slowest message."""
         inbox = self._exchange.receive()
         if not self.stale:
             delays = (self._conditions.wait(self._round, source, self._view.rank) for source in self._view.sources)
             sleep(max(delays, default=0.0))
         self._round += 1
         self._began = monotonic()
-        # Asynchronous ranks stop at different rounds, and synchronous ones are refused a limit in seconds.
+        # Asynchronous ranks stop at different rounds, and synchronous runs cannot have a time limit.
         if self._began > self._end:
             self._stop.round = 0
         return inbox

@@ -1,4 +1,4 @@
-"""Where the time of a rank goes: waiting for messages, screening them, writing files; the rest is learning."""
+"""Measures the time that a rank spends waiting for messages, screening them and writing files. The rest is learning."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ from dmtl.runtime.links.pacing import ExchangeWrapper
 __all__ = ["TimedExchange", "Timing"]
 
 MOST = 200_000
-"""spans that are kept; later ones count in the sums only"""
+"""The maximum number of stored time spans. Later spans count only in the sums."""
 
 
 class Timing:
-    """The spans of a rank."""
+    """Records the time spans that a rank spends in each phase of its rounds."""
 
     def __init__(self, nodes: list[Node]) -> None:
         self._began = perf_counter()
         self._clock = time()
         self.round = 0
         self._spans: list[tuple[str, int, float, float]] = []
-        """phase, round, and microseconds since the beginning and in length"""
+        """The phase, round, start and duration of each span. Times are in microseconds since the recording began."""
         self._sums: dict[str, float] = {}
         for node in nodes:
             node.rule.screen = self._time_screen(node.rule.screen)
 
     @contextmanager
     def span(self, phase: str) -> Iterator[None]:
-        """Note how long a phase takes."""
+        """Record the duration of the enclosed block as a span of ``phase``."""
         start = perf_counter()
         try:
             yield
@@ -40,19 +40,21 @@ class Timing:
             self._add(phase, start)
 
     def note(self) -> dict[str, Any]:
-        """Return all spans and their sums, as an event."""
+        """Return all spans and the total time of each phase, as the values of a log event."""
         total = perf_counter() - self._began
         sums = {**self._sums, "learn": total - sum(self._sums.values())}
         return {"began": self._clock, "sums": sums, "spans": self._spans}
 
     def _add(self, phase: str, start: float) -> None:
-        length = perf_counter() - start
-        self._sums[phase] = self._sums.get(phase, 0.0) + length
+        duration = perf_counter() - start
+        self._sums[phase] = self._sums.get(phase, 0.0) + duration
         if len(self._spans) < MOST:
-            at = round(1e6 * (start - self._began), 1)
-            self._spans.append((phase, self.round, at, round(1e6 * length, 1)))
+            offset = round(1e6 * (start - self._began), 1)
+            self._spans.append((phase, self.round, offset, round(1e6 * duration, 1)))
 
     def _time_screen(self, screen: Any) -> Any:
+        """Return a wrapper of ``screen`` that records each call as a span."""
+
         def call_screen(*arguments: Any) -> Mixed:
             start = perf_counter()
             mixed: Mixed = screen(*arguments)
@@ -63,19 +65,19 @@ class Timing:
 
 
 class TimedExchange(ExchangeWrapper):
-    """An exchange whose waits are noted."""
+    """An exchange that records the time spent in sending and in waiting for messages."""
 
     def __init__(self, exchange: Exchange, timing: Timing) -> None:
         super().__init__(exchange)
         self._timing = timing
 
     def send(self, outbox: Outbox) -> None:
-        """Send."""
+        """Send the messages of a round, and record the time."""
         with self._timing.span("send"):
             self._exchange.send(outbox)
 
     def receive(self) -> Inbox:
-        """Wait for the messages of a round."""
+        """Wait for the messages of a round, and record the time."""
         with self._timing.span("wait"):
             messages = self._exchange.receive()
         self._timing.round += 1

@@ -12,7 +12,7 @@ from dmtl.runtime.links.pacing import ExchangeWrapper
 __all__ = ["TracedComm", "TracedExchange"]
 
 Write = Callable[..., None]
-"""Takes the name of an event and its values."""
+"""A function that logs an event, given its name and its values."""
 
 
 class TracedComm(NamedTuple):
@@ -22,16 +22,16 @@ class TracedComm(NamedTuple):
     write: Write
 
     def __getattr__(self, name: str) -> Any:
-        """Return the communicator's attribute; a method is logged when it is called."""
+        """Return the communicator's attribute. A method is wrapped so that each call is logged."""
         attribute = getattr(self.comm, name)
         if not callable(attribute):
             return attribute
 
         def call_and_log(*args: Any, **kwargs: Any) -> Any:
             self.write("call", name=name)
-            made = attribute(*args, **kwargs)
+            result = attribute(*args, **kwargs)
             # The exchange works on a duplicate, which must be logged as well.
-            return TracedComm(made, self.write) if name in ("Dup", "Split") else made
+            return TracedComm(result, self.write) if name in ("Dup", "Split") else result
 
         return call_and_log
 
@@ -40,7 +40,7 @@ class TracedExchange(ExchangeWrapper):
     """An exchange that logs every message before it is sent, and the beginning and end of the loop."""
 
     def __init__(self, exchange: Exchange, view: View, size: int | None, write: Write) -> None:
-        """``size`` is that of one message in bytes; None for those of a ``Group``, which differ."""
+        """``size`` is the length of one message in bytes, or None for the messages of a ``Group``, whose lengths vary."""
         super().__init__(exchange)
         self._view = view
         self._size = size
@@ -49,7 +49,7 @@ class TracedExchange(ExchangeWrapper):
 
     def send(self, outbox: Outbox) -> None:
         """Log one line per target, then send."""
-        # All that is logged between these two lines belongs to the loop, where no collective call is allowed.
+        # All that is logged between "begins" and "ends" belongs to the loop, where no collective call is allowed.
         if self._round == 0:
             self._write("loop", state="begins")
         for row, target in enumerate(self._view.targets if self._size != 0 else ()):
@@ -59,7 +59,7 @@ class TracedExchange(ExchangeWrapper):
         self._exchange.send(outbox)
 
     def receive(self) -> Inbox:
-        """Receive."""
+        """Receive the messages of a round without logging them."""
         return self._exchange.receive()
 
     def leave(self) -> None:

@@ -1,4 +1,4 @@
-"""All ranks in one process."""
+"""The backend that runs all ranks in one process."""
 
 from __future__ import annotations
 
@@ -24,50 +24,50 @@ __all__ = ["Local"]
 
 
 class Local(Backend):
-    """All ranks in this process; conditions in seconds and asynchronous ranks follow a virtual clock."""
+    """Runs all ranks in this process. Emulated delays and asynchronous ranks follow a virtual clock."""
 
     def __init__(self, nodes: Sequence[Node] = ()) -> None:
-        """``nodes`` are those of all ranks; none: the plan makes them."""
+        """``nodes`` are the nodes of all ranks. If it is empty, they are built from the plan."""
         self.nodes = nodes
         self._now = 0.0
 
     def ways(self, plan: Plan) -> Sequence[Way]:
-        """Return what one process lacks."""
+        """Return the features that a run in a single process does not support."""
         return (ONE_PROCESS, VIRTUAL_CLOCK) if plan.config.asynchronous else (ONE_PROCESS,)
 
     def open(self, plan: Plan) -> None:
-        """Make the nodes of all ranks; raise CompatibilityError if their messages differ."""
+        """Build the nodes of all ranks. Raise CompatibilityError if their messages differ in shape."""
         super().open(plan)
         self.nodes = self.nodes or [plan.node(rank) for rank in range(plan.topology.size)]
         if message := shape_mismatch([node.message_shape for node in self.nodes]):
             raise CompatibilityError(message)
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
-        """Say where the ranks are."""
+        """Begin the run, and notify the user if several ranks share this process."""
         super().connect(run, states, stack)
         if len(states) > 1:
             run.tell(f"{len(states)} ranks in this one process; mpirun gives each its own")
 
     def play(self, states: States) -> States:
-        """Play the rounds of all ranks."""
+        """Run the rounds of all ranks, and return their last states."""
         config = self.plan.config
         if config.asynchronous:
             timing = self.plan.conditions
-            until = config.seconds or inf
+            time_limit = config.seconds or inf
             return simulate_async(
-                self.nodes, config.rounds, timing, config.max_age, self._at, config.every, until, self.stop
+                self.nodes, config.rounds, timing, config.max_age, self._at, config.every, time_limit, self.stop
             )
         evaluate = self.run.evaluate
         return run_nodes(self.nodes, config.rounds, None, config.every, states, self.stop, evaluate, self.watch)
 
     def _at(self, rank: int, state: NodeState, now: float) -> None:
-        """Have one asynchronous rank evaluated."""
+        """Set the virtual time to ``now``, and evaluate the state of one asynchronous rank."""
         self._now = now
-        if state.view.round:  # The runner has evaluated the start.
+        if state.view.round:  # The runner has already evaluated the initial state.
             self.run.evaluate([state])
 
     def clocks(self, states: States) -> Sequence[float]:
-        """Return the virtual times, where ranks are asynchronous or a condition is in seconds."""
+        """Return the virtual time of each state, or nothing unless ranks are asynchronous or delays are emulated."""
         if self.plan.config.asynchronous:
             return [self._now] * len(states)
         if not self.plan.conditions.timed or self.plan.config.rounds == OPEN_END:
@@ -77,18 +77,24 @@ class Local(Backend):
 
     @cached_property
     def _times(self) -> Mat:
-        """(rounds + 1, n) when each synchronous rank has done so many rounds; without messages none waits."""
+        """The virtual times (rounds + 1, n) at which each synchronous rank has completed each number of rounds.
+
+        A rank whose method sends no messages waits for no neighbour.
+        """
         views = [node.view if node.message_shape[0] else node.view._replace(sources=()) for node in self.nodes]
         return synchronous_times(views, self.plan.config.rounds, SynchronousTiming(self.plan.conditions))
 
 
 class SynchronousTiming(NamedTuple):
-    """What synchronous ranks wait for: a lost message takes as long as any other, because its sender marks it."""
+    """The durations of rounds and messages for synchronous ranks.
+
+    A lost message takes as long as any other, because its sender marks it as lost.
+    """
 
     conditions: Conditions
 
     def cost(self, rank: int, round: int) -> float:
-        """Return the seconds of a round."""
+        """Return the seconds that a rank computes in a round."""
         return self.conditions.cost(rank, round)
 
     def delay(self, round: int, source: int, target: int) -> float:

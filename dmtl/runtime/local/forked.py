@@ -1,11 +1,11 @@
-"""A simulated network on several cores: each process has a part of the ranks, with the bits of a single one.
+"""Simulates a network on several cores. Each process runs some ranks, with results bitwise equal to a single process.
 
 Theory of operation
 -------------------
 The parent plans the run and forks. Every process then makes the nodes of its ranks (``groups``), writes their events
-and states, and plays their rounds. Messages between processes are written into shared memory, and a barrier says that
-they are there. There are two rooms for each direction, used in turn: a process can be one round ahead of its neighbour
-at most, because it waits at the barrier in every round.
+and states, and runs their rounds. Messages between processes are written into shared memory, and a barrier signals that
+they are complete. There are two buffers for each direction, used in turn: a process can be one round ahead of its
+neighbour at most, because it waits at the barrier in every round.
 
 The barrier spans each connected group of processes. Its first member has a socket to each of the others, and exchanges
 one byte with each in a round. So the open files grow with the number of processes, and not with that of their pairs.
@@ -50,31 +50,34 @@ __all__ = ["Fork", "Forked", "SharedExchange", "SharedStop", "fork", "processes_
 
 T = TypeVar("T")
 MANY = 256
-"""simulated ranks from which on several cores are used"""
+"""The smallest number of simulated ranks for which several cores are used."""
 _FEWEST_RANKS = 16
 """The fewest ranks of a process, so that they can still take their steps as a batch."""
 _FILES = 5
 """The parent opens a pipe for each process, and a pair of sockets each for the run and its silent twin."""
 _LINK_BYTES = 200
-"""Each process sorts all links of the graph to find its own."""
+"""The memory per link of the graph: each process sorts all links to find its own."""
 
 
 def processes_for(plan: Plan) -> int:
-    """Return the number of processes for a simulation: with many ranks, as many as the machine has room for."""
+    """Return the number of processes for a simulation: 1, or with many ranks as many as cores and memory allow."""
     if plan.topology.size < MANY or plan.config.asynchronous or plan.conditions.timed or plan.task.uses_device:
         return 1
-    if plan.setup:  # Its ranks share their work within a process, and each process would repeat it.
+    if plan.setup:  # Ranks share the work of the set-up within a process, and each process would repeat it.
         return 1
     if not (hasattr(os, "sched_getaffinity") and hasattr(os, "fork")):
         return 1
-    wanted = min(count_cores() // count_threads(), plan.topology.size // _FEWEST_RANKS)
+    max_processes = min(count_cores() // count_threads(), plan.topology.size // _FEWEST_RANKS)
     # A process may come to copy all pages of its parent except the rows, which it only reads.
     copied_bytes = measure_resident_memory() - sum(array.nbytes for array in arrays(plan.pool.x))
-    return limit_processes(wanted, _FILES, copied_bytes + _LINK_BYTES * len(plan.topology.mixing.links.source))
+    return limit_processes(max_processes, _FILES, copied_bytes + _LINK_BYTES * len(plan.topology.mixing.links.source))
 
 
 class Forked(Backend):
-    """The ranks of a simulation, divided among processes; the outcome has the nodes of the parent."""
+    """The backend that divides the ranks of a simulation among forked processes.
+
+    The outcome of the run contains only the nodes of the parent process.
+    """
 
     stop: SharedStop
 
@@ -82,28 +85,28 @@ class Forked(Backend):
         self._processes = processes
 
     def ways(self, plan: Plan) -> Sequence[Way]:
-        """Return what a simulation lacks."""
+        """Return the features that a simulation does not support."""
         return (ONE_PROCESS,)
 
     def _stop(self, rounds: int) -> Stop:
         return SharedStop(rounds)
 
     def launch(self, run: Run, work: Callable[[], T]) -> T:
-        """Claim the folder and fork; each process makes its own nodes."""
+        """Claim the run folder, fork, and call ``work`` in each process after building that process's nodes."""
         self.plan.settle()
-        places = places_of(self.plan, self._processes)
+        placement = places_of(self.plan, self._processes)
         message_format = self.plan.node(0).message_format
-        self._fork = Fork(places, self._processes, *message_format)
-        self._twin_places = places._replace(edgewise={*places.edgewise, *self.plan.byzantine}, rushing=())
+        self._fork = Fork(placement, self._processes, *message_format)
+        self._twin_places = placement._replace(edgewise={*placement.edgewise, *self.plan.byzantine}, rushing=())
         twin_fork = Fork(self._twin_places, self._processes, *message_format) if needs_twin(self.plan) else None
         run.claim()
 
-        def part(process: int) -> T:
+        def run_process(process: int) -> T:
             self.first = self.handles_signals = not process
-            self.nodes = self.plan.nodes(places.ranks(process))
-            self._group = Group(self.nodes, places, process)
+            self.nodes = self.plan.nodes(placement.ranks(process))
+            self._group = Group(self.nodes, placement, process)
             self._exchange = SharedExchange(self._fork, self._group)
-            if twin_fork:  # It is opened now, so that a twin that cannot even be planned can leave it.
+            if twin_fork:  # Opened now, so that even a twin whose planning fails can leave the exchange.
                 self.twin_exchange = SharedExchange(twin_fork, self.group_twin(self.plan, self.nodes))
             try:
                 return work()
@@ -111,10 +114,10 @@ class Forked(Backend):
                 for exchange in filter(None, (self._exchange, self.twin_exchange)):
                     exchange.close()
 
-        return fork(self._processes, part)
+        return fork(self._processes, run_process)
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
-        """Say where the ranks are."""
+        """Begin the run, and notify the user of the numbers of ranks and processes."""
         super().connect(run, states, stack)
         run.tell(f"{self.plan.topology.size} ranks in {self._processes} processes; mpirun gives each its own")
 
@@ -123,18 +126,18 @@ class Forked(Backend):
         return Group(nodes, self._twin_places, self._group.view.rank)
 
     def play(self, states: States) -> States:
-        """Play the rounds of the ranks of this process."""
+        """Run the rounds of this process's ranks, and return their last states."""
         config = self.plan.config
         evaluate = self.run.evaluate
         return self._group.run(self._exchange, config.rounds, evaluate, config.every, states, self.stop, self.watch)
 
     def reached_by_all(self, round: int) -> int:
-        """Return a round that the process furthest away has reached."""
+        """Return a round that all processes must have reached when this one has reached ``round``."""
         return round - self._processes
 
     @property
     def signal(self) -> int:
-        """The signal that the parent has got."""
+        """The number of the signal that the parent has received, or 0."""
         return self.stop.signal
 
     def earliest_stop(self) -> int:
@@ -142,11 +145,11 @@ class Forked(Backend):
         return (self.stop.state.view.round if self.stop.state else self.begin) + self._processes + 1
 
     def on_signal(self, round: int, number: int) -> None:
-        """Have all processes stop."""
+        """Make all processes stop before ``round``, because of the signal ``number``."""
         self.stop.stop_all(round, number)
 
     def stop_together(self, states: States) -> States:
-        """Play on to the round that the parent has chosen."""
+        """Run on to the stop round that the parent has chosen."""
         self.stop.round = self.plan.config.rounds
         return self.play(states)
 
@@ -172,16 +175,16 @@ class SharedStop(Stop):
 
     @property
     def signal(self) -> int:
-        """The signal that stops all processes; 0: none."""
+        """The number of the signal that stops all processes, or 0 if there is none."""
         return int(self._room[1])
 
     def stop_all(self, round: int, number: int) -> None:
-        """Have all processes stop before that round, because of a signal."""
+        """Make all processes stop before ``round``, because of the signal ``number``."""
         self._room[:] = round, number
 
 
 class Fork:
-    """What the processes of a network share; made before they are."""
+    """The message buffers and sockets that the processes of a simulation share. They are created before the fork."""
 
     def __init__(self, places: Places, processes: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> None:
         """``shape`` (f, d) and ``dtype`` are those of a rank's message."""
@@ -192,19 +195,24 @@ class Fork:
         pairs, counts = np.unique(slots[:, :2], axis=0, return_counts=True)
         # This equals ``Group.message_shape``.
         size = measure_frame(int(counts.max(initial=0)) * prod(shape) * dtype.itemsize, dtype)[1] if prod(shape) else 0
-        numbers = len(pairs) * 2 * size
-        memory = mmap(-1, max(1, numbers * dtype.itemsize))  # Linux allows too few mappings for one for each pair.
-        rooms = np.frombuffer(memory, dtype, numbers).reshape(len(pairs), 2, 1, size)
+        element_count = len(pairs) * 2 * size
+        memory = mmap(
+            -1, max(1, element_count * dtype.itemsize)
+        )  # Linux allows too few mappings for one for each pair.
+        buffers = np.frombuffer(memory, dtype, element_count).reshape(len(pairs), 2, 1, size)
         self.rooms: dict[tuple[int, int], Block] = {
-            (source, target): room for (source, target), room in zip(pairs.tolist(), rooms, strict=True)
+            (source, target): buffer for (source, target), buffer in zip(pairs.tolist(), buffers, strict=True)
         }
-        """(from, to) -> (2, 1, numbers), one message in each"""
+        """The two message buffers, of shape (2, 1, size), of each (source, target) pair of processes."""
         hubs = _find_hubs(processes, self.rooms)
         self.sockets = {(hub, process): socketpair() for process, hub in enumerate(hubs) if hub != process}
 
 
 def _find_hubs(processes: int, pairs: Iterable[tuple[int, int]]) -> list[int]:
-    """Return for each process the first one of its connected group. Separate groups may end in different rounds."""
+    """Return the hub of each process, which is the first process of its connected component.
+
+    Separate components may end in different rounds.
+    """
     hubs = list(range(processes))
     for pair in pairs:
         low, high = sorted(hubs[process] for process in pair)
@@ -217,25 +225,25 @@ class SharedExchange(TwinExchange):
     """The exchange of one process with its neighbours, for a run or for its silent twin."""
 
     def __init__(self, fork: Fork, group: Group) -> None:
-        """Close what other processes need: where one dies, its neighbours must notice."""
+        """Keep this process's sockets and close all others, so that the death of a process is noticed."""
         self._turn = 0
         self._rooms = fork.rooms
         self._view = group.view
         self._mailbox = group.mailbox()
         self._sockets: dict[int, socket] = {}
-        for (one, other), ends in fork.sockets.items():
-            for owner, neighbour, end in ((one, other, ends[0]), (other, one, ends[1])):
+        for (hub, member), ends in fork.sockets.items():
+            for owner, neighbour, end in ((hub, member, ends[0]), (member, hub, ends[1])):
                 if owner == group.view.rank:
                     self._sockets[neighbour] = end
                 else:
                     end.close()
 
     def send(self, outbox: Outbox) -> None:
-        """Write this round's messages."""
+        """Write this round's messages into shared memory."""
         assert outbox.edges is not None
         for message, target in zip(outbox.edges, self._view.targets, strict=True):
-            used = trim_message(message)
-            self._rooms[self._view.rank, target][self._turn, 0, : len(used)] = used
+            content = trim_message(message)
+            self._rooms[self._view.rank, target][self._turn, 0, : len(content)] = content
 
     def receive(self) -> Inbox:
         """Wait for all neighbours, and return their messages."""
@@ -246,17 +254,19 @@ class SharedExchange(TwinExchange):
         self._wait_for(partners[-1:])
         self._notify(partners[:-1])
         for row, source in enumerate(self._view.sources):
-            used = trim_message(self._rooms[source, self._view.rank][self._turn])
-            self._mailbox.received[row, 0, : len(used)] = used
+            content = trim_message(self._rooms[source, self._view.rank][self._turn])
+            self._mailbox.received[row, 0, : len(content)] = content
         self._turn ^= 1
         return self._mailbox.open()
 
     def _notify(self, processes: Iterable[int]) -> None:
+        """Send the barrier byte to each process."""
         for process in processes:
             with suppress(OSError):  # The next wait for that process fails.
                 self._sockets[process].send(bytes([self.has_run_ended]))
 
     def _wait_for(self, processes: Iterable[int]) -> None:
+        """Wait for the barrier byte of each process. Raise TransportError if one has ended."""
         for process in processes:
             try:
                 answer = self._sockets[process].recv(1)
@@ -276,7 +286,7 @@ class SharedExchange(TwinExchange):
 
 
 def fork(processes: int, work: Callable[[int], T]) -> T:
-    """Call ``work`` with the number of each process, 0 in this one, and return what it returns here.
+    """Fork, call ``work`` with the index of each process, and return its result in this process, whose index is 0.
 
     Raises the error of the process that has failed first.
     """
@@ -285,20 +295,20 @@ def fork(processes: int, work: Callable[[int], T]) -> T:
     children: dict[int, Connection] = {}
     for process in range(1, processes):
         try:
-            ours, theirs = Pipe(duplex=False)
+            parent_end, child_end = Pipe(duplex=False)
             with warnings.catch_warnings():  # The other threads of this process, if any, do not touch the simulation.
                 warnings.simplefilter("ignore", DeprecationWarning)
-                child = os.fork()
+                pid = os.fork()
         except OSError as error:
             _kill(children)
             raise TransportError(
                 f"the system allows only {process} of the simulation's {processes} processes: {error.strerror}. "
                 "Raise its limit, or restrict dmtl to fewer cores with taskset."
             ) from error
-        if not child:
-            _child(process, work, theirs)
-        theirs.close()
-        children[child] = ours
+        if not pid:
+            _child(process, work, child_end)
+        child_end.close()
+        children[pid] = parent_end
     try:
         result = work(0)
     except TransportError:  # Another process has failed.
@@ -319,14 +329,14 @@ def _kill(children: Collection[int]) -> None:
 
 
 def _child(process: int, work: Callable[[int], object], parent: Connection) -> None:
-    """Do the work of a process, and end it."""
+    """Call ``work`` in a forked process, send its error or None to the parent, and exit."""
     error: BaseException | None = None
     try:
         for number in SIGNALS:  # A launcher sends them to all processes, and the parent decides.
             signal.signal(number, signal.SIG_IGN)
         work(process)
-    except BaseException as raised:
-        error = raised
+    except BaseException as exception:
+        error = exception
     with suppress(BaseException):
         parent.send_bytes(pickle.dumps(error))
     sys.stderr.flush()
@@ -334,14 +344,14 @@ def _child(process: int, work: Callable[[int], object], parent: Connection) -> N
 
 
 def _collect(children: Mapping[int, Connection]) -> None:
-    """Wait for all processes; raise the error of one that has failed by itself."""
+    """Wait for all child processes, and raise the error of one that has failed, preferring an original cause."""
     errors: list[BaseException] = []
-    for child, answer in children.items():
+    for pid, pipe in children.items():
         try:
-            error = pickle.loads(answer.recv_bytes())  # The bytes come from this very program.
+            error = pickle.loads(pipe.recv_bytes())  # The bytes come from this very program.
         except EOFError:
             error = TransportError("a process of the simulation was killed. Run it again, or with --resume.")
-        os.waitpid(child, 0)
+        os.waitpid(pid, 0)
         if error is not None:
             errors.append(error)
     if errors:

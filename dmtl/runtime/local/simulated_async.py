@@ -24,20 +24,20 @@ from dmtl.core.types import Exchange, Inbox, Mat, Outbox, View
 __all__ = ["RecordAt", "Timing", "simulate_async", "synchronous_times"]
 
 RecordAt = Callable[[int, NodeState, float], None]
-"""Called with a rank, its state after a round and the virtual time."""
+"""A callback that takes a rank, its state after a round and the virtual time."""
 
 
 class Timing(Protocol):
-    """How long everything takes, in seconds of virtual time: pure functions, the same answer each time."""
+    """The durations of rounds and messages in seconds of virtual time. Both methods must be pure functions."""
 
     def cost(self, rank: int, round: int) -> float:
-        """Return what a round of a rank takes, at least 0; it sends at its end. Infinity: the rank has died."""
+        """Return the non-negative duration of a rank's round, at whose end it sends, or infinity if the rank has died."""
 
     def delay(self, round: int, source: int, target: int) -> float:
-        """Return how long the message of ``source``'s own ``round`` is in flight, at least 0; infinity: it is lost."""
+        """Return the non-negative delay of the message of ``source``'s own ``round``, or infinity if it is lost."""
 
 
-@np.errstate(over="ignore", invalid="ignore")  # The reason is that of ``simulated.run_nodes``.
+@np.errstate(over="ignore", invalid="ignore")  # See ``simulated.run_nodes`` for the reason.
 def simulate_async(
     nodes: Sequence[Node],
     rounds: int,
@@ -48,14 +48,15 @@ def simulate_async(
     until: float = math.inf,
     stop: Stop | None = None,
 ) -> list[NodeState]:
-    """Let every rank do ``rounds`` rounds at its own pace, or as many as end by virtual time ``until``.
+    """Run all ranks asynchronously for ``rounds`` rounds or until virtual time ``until``, and return their states.
 
     At the end of each of its rounds a rank sends, receives what has arrived, and steps; it never waits. Of each
     neighbour it receives the newest message that has arrived; an older one that arrives later is dropped. The age of a
-    message counts the rank's own rounds since it was received first: 0 is new, and beyond ``max_age`` (0: no limit) it
-    is missing, -1. The last message of a rank that has done all its rounds stays at age 0. Simultaneous events happen
-    in the order of the ranks. ``record`` is called at time 0, after every ``every`` rounds of a rank and after its
-    last. A ``stop`` round of 0 stops all ranks at once. Raises DivergedError as ``loop.run`` does.
+    message counts the rank's own rounds since it was first received. A new message has age 0, and one older than
+    ``max_age`` is missing and has age -1. A ``max_age`` of 0 means no limit. The last message of a rank that has done
+    all its rounds stays at age 0. Simultaneous events happen in the order of the ranks. ``record`` is called at time 0,
+    after every ``every`` rounds of a rank and after its last. A ``stop`` round of 0 stops all ranks at once. Raises
+    DivergedError as ``loop.run`` does.
     """
     links = {(node.view.rank, target): _Link() for node in nodes for target in node.view.targets}
     exchanges = [_VirtualExchange(node, links, timing, rounds - 1, max_age) for node in nodes]
@@ -63,21 +64,23 @@ def simulate_async(
     if record:
         for rank, state in enumerate(states):
             record(rank, state, 0.0)
-    limit = min(until, sys.float_info.max)  # An event at infinity never happens.
-    events = [(end, rank) for rank in range(len(nodes)) if rounds and (end := timing.cost(rank, 0)) <= limit]
+    time_limit = min(until, sys.float_info.max)  # An event at infinity never happens.
+    events = [
+        (end_time, rank) for rank in range(len(nodes)) if rounds and (end_time := timing.cost(rank, 0)) <= time_limit
+    ]
     heapify(events)
     stop = stop or Stop(rounds)
     while events and stop.round:
         now, rank = heappop(events)
-        done = states[rank].view.round + 1
+        completed_rounds = states[rank].view.round + 1
         exchanges[rank].now = now
-        exchanges[rank].round = done - 1
+        exchanges[rank].round = completed_rounds - 1
         # One round at a time, so that ranks take turns in the order of virtual time.
-        states[rank] = run(nodes[rank], exchanges[rank], done, state=states[rank])
-        end = now + timing.cost(rank, done) if done < rounds else math.inf
-        if end <= limit:
-            heappush(events, (end, rank))
-        if record and (end > limit or due(done, every, rounds)):
+        states[rank] = run(nodes[rank], exchanges[rank], completed_rounds, state=states[rank])
+        end_time = now + timing.cost(rank, completed_rounds) if completed_rounds < rounds else math.inf
+        if end_time <= time_limit:
+            heappush(events, (end_time, rank))
+        if record and (end_time > time_limit or due(completed_rounds, every, rounds)):
             record(rank, states[rank], now)
     return states
 
@@ -87,9 +90,9 @@ class _Message(NamedTuple):
 
     arrival: float
     round: int
-    """the sender's"""
+    """The round of the sender."""
     vectors: Mat
-    """(f, d)"""
+    """The content of the message, of shape (f, d)."""
 
 
 class _Link:
@@ -110,11 +113,11 @@ class _Link:
             self.in_flight.popleft()
 
     def receive(self, now: float) -> _Message | None:
-        """Return the newest message that has arrived since the last call."""
-        newest = None
+        """Return the newest message that has arrived since the last call, or None."""
+        message = None
         while self.in_flight and self.in_flight[0].arrival <= now:
-            newest = self.in_flight.popleft()
-        return newest
+            message = self.in_flight.popleft()
+        return message
 
 
 class _VirtualExchange(Exchange):
@@ -123,12 +126,12 @@ class _VirtualExchange(Exchange):
     stale = True
 
     def __init__(
-        self, node: Node, links: dict[tuple[int, int], _Link], timing: Timing, last: int, max_age: int
+        self, node: Node, links: dict[tuple[int, int], _Link], timing: Timing, last_round: int, max_age: int
     ) -> None:
-        """``last`` is the number of the last round, the same for all ranks."""
+        """``last_round`` is the number of the last round, the same for all ranks."""
         self.rank = node.view.rank
         self.timing = timing
-        self.last = last
+        self.last = last_round
         self.max_age = max_age
         self.mailbox = node.mailbox()
         self.mailbox.clear()
@@ -137,20 +140,20 @@ class _VirtualExchange(Exchange):
         self.incoming = [links[source, self.rank] for source in node.view.sources]
         self.outgoing = [(target, links[self.rank, target]) for target in node.view.targets]
         self.since = np.zeros(len(self.incoming), dtype=np.int64)
-        """the round in which each row was new"""
+        """The round in which each row of the mailbox last received a new message."""
         self.final = np.zeros(len(self.incoming), dtype=np.bool_)
-        """rows with the last message of a rank that has finished"""
+        """Whether each row holds the last message of a rank that has finished."""
 
     def send(self, outbox: Outbox) -> None:
         """Put this round's messages in flight."""
         mailbox = self.mailbox
-        # One copy for all targets, unless each gets a message of its own.
+        # All targets share one copy, unless each gets a message of its own.
         per_edge = mailbox.post(outbox)
         messages = mailbox.edges.copy() if per_edge else np.broadcast_to(mailbox.sent.copy(), mailbox.edges.shape)
         for (target, link), vectors in zip(self.outgoing, messages, strict=True):
-            arrival = self.now + self.timing.delay(self.round, self.rank, target)
-            if arrival < math.inf:
-                link.send(_Message(arrival, self.round, vectors), self.now)
+            arrival_time = self.now + self.timing.delay(self.round, self.rank, target)
+            if arrival_time < math.inf:
+                link.send(_Message(arrival_time, self.round, vectors), self.now)
 
     def receive(self) -> Inbox:
         """Return the newest messages that have arrived."""
@@ -170,15 +173,15 @@ class _VirtualExchange(Exchange):
 
 
 def synchronous_times(views: Sequence[View], rounds: int, timing: Timing) -> NDArray[np.float64]:
-    """Return (rounds + 1, n): when each rank has done so many rounds, if all wait for all their in-neighbours.
+    """Return the times (rounds + 1, n) at which each rank completes each round if it waits for all in-neighbours.
 
     T_r(t+1) = max(E_r(t), max over sources s of E_s(t) + delay(t, s, r)) with E_r(t) = T_r(t) + cost(r, t), T_r(0) = 0.
-    A lost message makes it infinite.
+    A lost message makes the time infinite.
     """
     times = np.zeros((rounds + 1, len(views)))
     for t in range(rounds):
-        ends = [times[t, view.rank] + timing.cost(view.rank, t) for view in views]
+        end_times = [times[t, view.rank] + timing.cost(view.rank, t) for view in views]
         for view in views:
-            arrivals = [ends[source] + timing.delay(t, source, view.rank) for source in view.sources]
-            times[t + 1, view.rank] = max([ends[view.rank], *arrivals])
+            arrival_times = [end_times[source] + timing.delay(t, source, view.rank) for source in view.sources]
+            times[t + 1, view.rank] = max([end_times[view.rank], *arrival_times])
     return times
