@@ -1,7 +1,7 @@
-"""End a job by MPI_Abort, without losing the lines that say why.
+"""Ends a job by MPI_Abort, without losing the error message that was printed before.
 
 The launcher of MPICH exits as soon as it learns of an abort, and drops the output that it has not read yet. It forwards
-what it has read before it handles the abort, so a rank only has to wait until its pipes are empty.
+the output that it has read before it handles the abort, so a rank only has to wait until its pipes are empty.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from mpi4py import MPI
 __all__ = ["abort_job"]
 
 LONGEST_WAIT = 5.0
-"""Seconds for the launcher to read the output. A job ends even if nobody reads it."""
+"""The seconds that the launcher is given to read the output. The job ends even if the output is never read."""
 _PAUSE = 0.01
 _OUTPUT_DESCRIPTORS = (1, 2)
 
 
 def abort_job(code: int) -> None:
-    """Abort all ranks with this exit code, once the launcher has read what this one has printed."""
+    """Abort all ranks with this exit code, once the launcher has read the output of this rank."""
     for stream in filter(None, (sys.stdout, sys.stderr)):
         with suppress(OSError, ValueError):  # The user's program may have closed it.
             stream.flush()

@@ -1,4 +1,4 @@
-"""A message of any length from each process to each other, before round 0."""
+"""An all-to-all exchange of messages of any length, for use before round 0."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ _BLOCK_BYTES = 2**30
 
 
 def exchange_messages(comm: MPI.Intracomm, messages: Sequence[bytes]) -> list[bytes | bytearray]:
-    """Send ``messages[k]`` to process k, and return the message of each process for this one; collective."""
+    """Send ``messages[k]`` to process k, and return the message that each process sent here. The call is collective."""
     lengths = np.empty(comm.size, np.uint64)
-    received: list[bytes | bytearray] = [*messages]
+    buffers: list[bytes | bytearray] = [*messages]
     requests = []
     with collective_setup(comm):
         comm.Alltoall(np.array([*map(len, messages)], np.uint64), lengths)
         for step in range(1, comm.size):
             source = (comm.rank - step) % comm.size
             target = (comm.rank + step) % comm.size
-            received[source] = bytearray(int(lengths[source]))
-            requests += [comm.Irecv(block, source, _TAG) for block in _split(received[source])]
+            buffers[source] = bytearray(int(lengths[source]))
+            requests += [comm.Irecv(block, source, _TAG) for block in _split(buffers[source])]
             requests += [comm.Isend(block, target, _TAG) for block in _split(messages[target])]
         MPI.Request.Waitall(requests)
-    return received
+    return buffers
 
 
 def _split(message: bytes | bytearray) -> list[memoryview]:

@@ -1,8 +1,8 @@
-"""dmtl inside the user's own MPI program: which processes fit together, and on which communicator.
+"""Runs dmtl inside the user's own MPI program: checks the user's communicator and keeps a private duplicate of it.
 
 dmtl discards messages that it does not expect, because a Byzantine rank may send anything. So it works on a duplicate
-of the program's communicator. The duplicate is kept as an attribute of the original, and freed with it: any number of
-calls need one, and what one call has left over never reaches the program.
+of the program's communicator. The duplicate is kept as an attribute of the original, and freed with it: all calls of
+dmtl share one duplicate, and messages that a call has left over never reach the user's program.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ __all__ = ["count_processes", "duplicate", "is_in_pool"]
 
 
 def count_processes(comm: Any) -> int:
-    """Return the size of the user's communicator; raise ConfigError if it is none that a fit can use."""
+    """Return the size of the user's communicator. Raise ConfigError unless it is a valid intracommunicator."""
     module = sys.modules.get("mpi4py.MPI")
     if not (module and isinstance(comm, module.Comm) and comm and not comm.Is_inter()):
         is_null = module and isinstance(comm, module.Comm) and not comm
@@ -32,7 +32,7 @@ def count_processes(comm: Any) -> int:
 
 
 def is_in_pool() -> bool:
-    """Return whether this process is a worker of ``mpi4py.futures``, or the one that gives them their work."""
+    """Return whether this process is a worker of ``mpi4py.futures``, or the process that submits work to them."""
     futures = sys.modules.get("mpi4py.futures")
     if futures is None:
         return False
@@ -45,25 +45,26 @@ def is_in_pool() -> bool:
 
 
 def duplicate(comm: MPI.Intracomm) -> MPI.Intracomm:
-    """Return dmtl's duplicate of a communicator; collective the first time."""
+    """Return dmtl's private duplicate of a communicator. The first call creates it and is collective."""
     from dmtl.runtime.mpi.shutdown import collective_setup, revocable
 
-    private: MPI.Intracomm | None = comm.Get_attr(_create_key())  # type: ignore[assignment]
-    if private is None:
+    private_comm: MPI.Intracomm | None = comm.Get_attr(_create_key())  # type: ignore[assignment]
+    if private_comm is None:
         with collective_setup(comm):
-            private = comm.Dup()
+            private_comm = comm.Dup()
             comm.Barrier()  # A communicator may be revoked only once all ranks have it.
-        revocable(private, begins=False)
-        comm.Set_attr(_create_key(), private)
-    return private
+        revocable(private_comm, begins=False)
+        comm.Set_attr(_create_key(), private_comm)
+    return private_comm
 
 
 @cache
 def _create_key() -> int:
+    """Return the key of the MPI attribute that holds the private duplicate and frees it with the original."""
     from mpi4py import MPI
 
-    def free(original: MPI.Comm, _: int, private: MPI.Comm) -> None:
-        if original not in (MPI.COMM_WORLD, MPI.COMM_SELF):  # These two go while MPI is being finalised.
-            private.Free()
+    def free(original_comm: MPI.Comm, _: int, private_comm: MPI.Comm) -> None:
+        if original_comm not in (MPI.COMM_WORLD, MPI.COMM_SELF):  # These two are freed during MPI_Finalize.
+            private_comm.Free()
 
     return MPI.Comm.Create_keyval(delete_fn=free)

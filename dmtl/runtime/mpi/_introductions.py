@@ -1,4 +1,4 @@
-"""Before round 0, neighbours in an MPI job tell each other what they need to meet again over TCP."""
+"""Before round 0, neighbours in an MPI job exchange the contacts and keys that they need to reconnect over TCP."""
 
 from __future__ import annotations
 
@@ -14,22 +14,27 @@ from dmtl.runtime.mpi.shutdown import collective_setup
 __all__ = ["exchange_contacts"]
 
 _RECORD = 2048
-"""bytes of a key and a contact"""
+"""The fixed size in bytes of a message that holds a key and a contact."""
 _TAG = 7001
 
 
-def exchange_contacts(comm: MPI.Intracomm, own: Contact, neighbours: Sequence[int]) -> AddressBook:
-    """Return the address book of this rank; all ranks call it. The lower rank of each edge chooses its key."""
-    book = AddressBook(comm.rank, own, {neighbour: new_key() for neighbour in neighbours})
-    sent = {rank: msgspec.json.encode((key, own)).ljust(_RECORD) for rank, key in book.keys.items()}
-    received = {neighbour: bytearray(_RECORD) for neighbour in neighbours}
+def exchange_contacts(comm: MPI.Intracomm, local_contact: Contact, neighbours: Sequence[int]) -> AddressBook:
+    """Swap contacts and keys with the neighbours, and return this rank's address book. The call is collective.
+
+    The lower rank of each edge chooses the key of that edge.
+    """
+    book = AddressBook(comm.rank, local_contact, {neighbour: new_key() for neighbour in neighbours})
+    outgoing_records = {
+        rank: msgspec.json.encode((key, local_contact)).ljust(_RECORD) for rank, key in book.keys.items()
+    }
+    incoming_records = {neighbour: bytearray(_RECORD) for neighbour in neighbours}
     with collective_setup(comm):
-        requests = [comm.Irecv(record, rank, _TAG) for rank, record in received.items()]
-        requests += [comm.Isend(record, rank, _TAG) for rank, record in sent.items()]
+        requests = [comm.Irecv(record, rank, _TAG) for rank, record in incoming_records.items()]
+        requests += [comm.Isend(record, rank, _TAG) for rank, record in outgoing_records.items()]
         for request in requests:
             request.Wait()
-    for neighbour, record in received.items():
-        with suppress(msgspec.DecodeError):  # That edge then cannot be made again.
+    for neighbour, record in incoming_records.items():
+        with suppress(msgspec.DecodeError):  # That edge then cannot be reconnected.
             key, contact = msgspec.json.decode(record, type=tuple[bytes, Contact])
             book.contacts[neighbour] = [contact]
             if neighbour < comm.rank:

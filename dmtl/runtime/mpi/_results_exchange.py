@@ -1,6 +1,7 @@
-"""Lets the processes of ``dmtl.fit`` tell each other their results after the last round.
+"""Lets the processes of ``dmtl.fit`` send each other their results after the last round.
 
-A collective call would fail or hang with any one process, so each sends to each, and every wait has a bound.
+A collective call would fail or hang if any one process did, so each process sends to every other, and every wait has a
+time-out.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ __all__ = ["ResultsExchange"]
 
 
 class ResultsExchange:
-    """Edges to all other processes. Opening them is collective."""
+    """Point-to-point edges to all other processes, for sharing results. Creating this object is collective."""
 
     def __init__(self, comm: MPI.Intracomm, view: View, config: Config, list_gone: Callable[[], Iterable[int]]) -> None:
         """``list_gone`` returns the processes that will send nothing."""
@@ -34,14 +35,14 @@ class ResultsExchange:
         self._wire = MpiWire(comm, view, config.patience, config.stall_warn, lambda *_: None, poll)
 
     def swap(self, content: bytes) -> dict[int, bytes]:
-        """Send ``content`` to all, and return that of each other process that answers. It can be called once."""
+        """Send ``content`` to all other processes, and return the content of each that answers. Call this only once."""
         wire = self._wire
         lengths = {process: np.zeros(1, np.uint32) for process in self._others}
         wire.post(self._others, np.array([len(content)], np.uint32))
-        rooms = {process: np.zeros(min(lengths[process][0], LONGEST), np.uint8) for process in wire.collect(lengths)}
+        buffers = {process: np.zeros(min(lengths[process][0], LONGEST), np.uint8) for process in wire.collect(lengths)}
         wire.post(self._others, np.frombuffer(content, np.uint8))
-        contents = {process: rooms[process][:length].tobytes() for process, length in wire.collect(rooms).items()}
-        # MPI may drop the messages of a process that ends, so each waits for the receipts of the others.
+        contents = {process: buffers[process][:length].tobytes() for process, length in wire.collect(buffers).items()}
+        # MPI may drop the messages of a process that ends, so each waits for the acknowledgements of the others.
         wire.post(self._others, np.zeros(0))
         wire.collect(lengths)
         if not wire.lost:

@@ -1,7 +1,10 @@
-"""The messages of the silent twin between neighbouring MPI processes, on a communicator of their own.
+"""Carries the messages of the silent twin between neighbouring MPI processes, on a separate communicator.
 
-A round begins with one byte to each neighbour, and models follow only where both have sent the same. So a process can
-leave at any time by sending another byte, without waiting, and no long message stays without a receiver.
+The silent twin is a copy of an attacked run in which the attackers send nothing.
+
+A round begins with one status byte to each neighbour, and models follow only on edges whose two ends have sent the same
+byte. So a process can leave at any time by sending another byte, without waiting, and no long message stays without a
+receiver.
 """
 
 from __future__ import annotations
@@ -23,11 +26,11 @@ from dmtl.runtime.mpi.wire import MpiWire
 __all__ = ["MpiTwinExchange"]
 
 _LEAVES = 2
-"""The byte of a process that leaves. Otherwise it is ``has_run_ended``."""
+"""The status byte of a process that leaves. Any other process sends the value of ``has_run_ended``."""
 
 
 class MpiTwinExchange(TwinExchange):
-    """The twin's exchange, beside the connections of the ``run``. Opening it is collective."""
+    """The exchange of the silent twin, beside the connections of the real ``run``. Creating it is collective."""
 
     def __init__(
         self, comm: MPI.Intracomm, group: Group, config: Config, run: Connections, poll: Callable[[], None]
@@ -45,7 +48,7 @@ class MpiTwinExchange(TwinExchange):
         self._heard = {process: np.zeros(1, np.uint8) for process in (*self._view.sources, *self._view.targets)}
 
     def send(self, outbox: Outbox) -> None:
-        """Swap the messages of a round; raise TransportError if the run or its twin lacks a neighbour."""
+        """Swap the messages of a round. Raise TransportError if the run or its twin has lost a neighbour."""
         self._waits_since = read_waiting_clock()
         if not self._run.lost:
             self._wire.play(lambda: self._swap(outbox))
@@ -53,13 +56,14 @@ class MpiTwinExchange(TwinExchange):
             raise TransportError("the silent twin has lost a neighbour.")
 
     def _swap(self, outbox: Outbox) -> None:
+        """Swap status bytes with all neighbours, and then messages with each neighbour whose status is the same."""
         self._wire.post([*self._heard], np.array([self.has_run_ended], np.uint8))
         self._wire.collect(self._heard, flush=False)
         for target, message in zip(self._view.targets, self._list_messages(outbox), strict=True):
             if self._agrees(target):
                 self._wire.post([target], message)
-        rooms = zip(self._view.sources, self._mailbox.received, strict=True)
-        self._wire.collect({source: room for source, room in rooms if self._agrees(source)})
+        buffers = zip(self._view.sources, self._mailbox.received, strict=True)
+        self._wire.collect({source: buffer for source, buffer in buffers if self._agrees(source)})
 
     def _list_messages(self, outbox: Outbox) -> Sequence[Block]:
         """Return the message for each target."""
@@ -78,7 +82,7 @@ class MpiTwinExchange(TwinExchange):
         return self._mailbox.open()
 
     def _poll(self) -> None:
-        """Attend to the run during a wait: its neighbours must not take this process for one that hangs."""
+        """Keep the real run alive during a wait, so that its neighbours do not take this process for one that hangs."""
         if read_waiting_clock() - self._waits_since > self._heartbeat_delay:
             self._run.idle(0)
         else:
@@ -87,15 +91,15 @@ class MpiTwinExchange(TwinExchange):
             self._wire.give_up(process, loss.why)
 
     def leave(self) -> None:
-        """Tell the neighbours that no more rounds follow, also those that were given up for being late."""
+        """Notify all neighbours that no more rounds follow, including those that were given up for being late."""
         self._wire.post([*self._heard], np.array([_LEAVES], np.uint8), with_lost=True)
 
     def close(self) -> None:
-        """Receive the last bytes, and free the communicator. All processes must have left."""
+        """Receive the last status bytes, and free the communicator. All processes must have called ``leave``."""
         self._waits_since = read_waiting_clock()
         while not self._wire.lost:
-            awaited = {process: byte for process, byte in self._heard.items() if byte[0] != _LEAVES}
-            self._wire.collect(awaited)
-            if not awaited:
+            pending_buffers = {process: byte for process, byte in self._heard.items() if byte[0] != _LEAVES}
+            self._wire.collect(pending_buffers)
+            if not pending_buffers:
                 self._wire.close()
                 return

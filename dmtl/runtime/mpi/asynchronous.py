@@ -2,12 +2,13 @@
 
 Theory of operation
 -------------------
-``send`` publishes and ``receive`` copies what is there; neither waits, and the loop is the same as in synchronous
-rounds. Ranks that share memory read each other's segments (``seqlock``), all others send messages (``remote``). To this
-module both are a ``Source`` per in-neighbour.
+``send`` publishes and ``receive`` copies the messages that have arrived; neither waits, and the loop is the same as in
+synchronous rounds. Ranks that share memory read each other's segments (``seqlock``), all others send messages
+(``remote``). To this module both are a ``Source`` per in-neighbour.
 
-*Age.* The age of a row counts this rank's own rounds since the row was new. A row that is too old, or whose sender is
-lost, is marked as silent, because a plain average does not look at ages.
+*Age.* The mailbox has one row per in-neighbour. The age of a row counts this rank's own rounds since the row last
+received a message. A row that is too old, or whose sender is lost, is marked as silent, because a plain average does
+not look at ages.
 
 *Termination.* A rank that has done all its rounds repeats its last message and marks it as the last. That message stays
 at age 0, so a rank that finishes early neither holds up the others nor is mistaken for a dead one. ``leave`` is the
@@ -15,9 +16,9 @@ only method that waits: until all neighbours have finished too and have received
 neighbour after ``patience`` seconds without progress; with a patience of 0 it waits until that neighbour finishes or
 dies.
 
-*Failures.* On one machine the end of a process is seen by a handle on it, between machines by what MPI reports; each
-rank looks only at its own neighbours. After a death ``close`` must not be called: memory that is shared with a dead
-process cannot be freed together.
+*Failures.* On one machine the end of a process is detected through a process handle, and between machines through MPI's
+reports. Each rank watches only its own neighbours. After a death ``close`` must not be called: memory that is shared
+with a dead process cannot be freed collectively.
 
 *Not covered.* Every rank of a machine can write to all shared memory, and a Byzantine one could change the messages of
 others there. Between machines it cannot.
@@ -50,21 +51,21 @@ from dmtl.runtime.mpi.world import guard
 __all__ = ["AsynchronousExchange", "connect_async"]
 
 _PAUSE = 1e-4
-"""Seconds between two looks of a rank that has finished."""
+"""The seconds between two polls by a rank that has finished and waits for its neighbours."""
 
 
 class Endpoints(NamedTuple):
-    """A rank's ends of its edges."""
+    """The objects through which a rank sends and receives on its asynchronous edges."""
 
     memory: SharedMemory | None = None
     writer: Writer | None = None
-    """for all targets on this machine; None if there are none"""
+    """The writer for all targets on this machine, or None if there are no such targets."""
     sources: tuple[Source, ...] = ()
-    """one per in-neighbour"""
+    """One source for each in-neighbour."""
     remote: frozenset[int] = frozenset()
-    """in-neighbours on other machines"""
+    """The in-neighbours on other machines."""
     outgoing: tuple[tuple[int, Outgoing], ...] = ()
-    """(index among all targets, end) of the targets on other machines"""
+    """For each target on another machine, its index among all targets and the sending end of its edge."""
 
 
 def connect_async(
@@ -77,67 +78,73 @@ def connect_async(
     patience: float = 0.0,
     poll: Callable[[], None] | None = None,
 ) -> AsynchronousExchange:
-    """Open the asynchronous exchange of one rank; collective over ``comm``, which is duplicated.
+    """Open the asynchronous exchange of one rank. The call is collective over ``comm``, which is duplicated.
 
-    A message older than ``max_age`` of this rank's own rounds counts as not received; 0: no limit. ``network``: send
-    messages as if every rank were on a machine of its own. ``delay`` makes messages late or loses them; ``on_loss`` is
-    called for each neighbour that is given up. At the end one that sends nothing new for ``patience`` seconds is given
-    up, 0: never. ``poll`` is called every 64 rounds, and again and again at the end. Raises TransportError where the
-    ranks of one machine cannot share so much memory.
+    A message older than ``max_age`` of this rank's own rounds counts as not received, and 0 means no limit. With
+    ``network``, messages are sent as if every rank were on a separate machine. ``delay`` delays or drops messages.
+    ``on_loss`` is called for each neighbour that is given up. At the end of the run, a neighbour that sends nothing new
+    for ``patience`` seconds is given up, and 0 means no limit. ``poll`` is called every 64 rounds, and repeatedly at
+    the end. Raises TransportError if the ranks of one machine cannot allocate enough shared memory.
     """
     guard()
     with collective_setup(comm):
-        private = comm.Dup()
-        private.Set_errhandler(MPI.ERRORS_RETURN)  # Otherwise the death of a neighbour would end this rank too.
+        private_comm = comm.Dup()
+        private_comm.Set_errhandler(MPI.ERRORS_RETURN)  # Otherwise the death of a neighbour would end this rank too.
         f, d = node.message_format[0]
-        ends = _endpoints(private, node, network) if f * d else Endpoints()
-    revocable(private)
-    sources = ends.sources
+        endpoints = _endpoints(private_comm, node, network) if f * d else Endpoints()
+    revocable(private_comm)
+    sources = endpoints.sources
     if delay and sources:  # A method without messages has none.
         sources = tuple(
             DelayedSource(source, partial(delay, rank)) for rank, source in zip(node.view.sources, sources, strict=True)
         )
-    return AsynchronousExchange(private, node, ends, sources, max_age, on_loss, patience, poll)
+    return AsynchronousExchange(private_comm, node, endpoints, sources, max_age, on_loss, patience, poll)
 
 
 def _endpoints(comm: MPI.Intracomm, node: Node, network: bool) -> Endpoints:
+    """Return this rank's endpoints, which use shared memory on this machine unless ``network`` is true."""
     sources = node.view.sources
     targets = node.view.targets
-    form = node.message_format
+    message_format = node.message_format
     indices = np.zeros(comm.size, np.int64)
     indices[list(targets)] = range(len(targets))
     comm.Alltoall(indices.copy(), indices)  # They become this rank's index among the targets of each other rank.
     memory = None
     writer = None
-    near = dict[int, Reader]()
+    local_readers = dict[int, Reader]()
     if not network:
         rows = _rows(node)
-        memory = SharedMemory(comm, segment_size(rows, *form))
+        memory = SharedMemory(comm, segment_size(rows, *message_format))
         if any(rank in memory.local_rank for rank in targets):
-            writer = Writer(memory.segment(comm.rank), rows, *form, memory.fence)
-        memory.barrier()  # A reader looks at the layout that the writer has noted in its segment.
+            writer = Writer(memory.segment(comm.rank), rows, *message_format, memory.fence)
+        memory.barrier()  # A reader needs the layout that the writer has stored in its segment.
         for rank in sources:
             if rank in memory.local_rank:
-                near[rank] = Reader(memory.segment(rank), int(indices[rank]), *form, memory.fence)
-    remote = {rank: Incoming(comm, rank, *form) for rank in sources if rank not in near}
-    outgoing = ((index, rank) for index, rank in enumerate(targets) if memory is None or rank not in memory.local_rank)
+                local_readers[rank] = Reader(memory.segment(rank), int(indices[rank]), *message_format, memory.fence)
+    remote_sources = {rank: Incoming(comm, rank, *message_format) for rank in sources if rank not in local_readers}
+    remote_targets = (
+        (index, rank) for index, rank in enumerate(targets) if memory is None or rank not in memory.local_rank
+    )
     return Endpoints(
         memory,
         writer,
-        tuple(near.get(rank) or remote[rank] for rank in sources),
-        frozenset(remote),
-        tuple((index, Outgoing(comm, rank, *form)) for index, rank in outgoing),
+        tuple(local_readers.get(rank) or remote_sources[rank] for rank in sources),
+        frozenset(remote_sources),
+        tuple((index, Outgoing(comm, rank, *message_format)) for index, rank in remote_targets),
     )
 
 
 def _rows(node: Node) -> int:
-    """Return how many messages a node sends in a round: 1, or one per target for an attacker or an edge-wise method."""
+    """Return the number of messages that a node sends in a round.
+
+    That is one per target for an attacker or a method with a separate message for each edge, and otherwise 1.
+    """
     messages = node.algorithm.send(node.start().model, node.view)  # A tuple is the same for all targets.
     return 1 if isinstance(messages, tuple) and node.attack is None else len(node.view.targets)
 
 
 class AsynchronousExchange(Exchange):
-    """The exchange of any rank; a rushing attacker receives before it sends."""
+    """The asynchronous exchange of an honest rank or an attacker. A rushing attacker receives before it sends."""
 
     stale = True
 
@@ -145,7 +152,7 @@ class AsynchronousExchange(Exchange):
         self,
         comm: MPI.Intracomm,
         node: Node,
-        ends: Endpoints,
+        endpoints: Endpoints,
         sources: tuple[Source, ...],
         max_age: int,
         on_loss: OnLoss | None,
@@ -157,9 +164,9 @@ class AsynchronousExchange(Exchange):
         self.round = 0
         """this rank's own rounds"""
         self.lost: dict[int, LostEdge] = {}
-        """neighbours that were given up, with the round of this rank in which it noticed"""
+        """The neighbours that were given up, each with the round in which this rank noticed the loss."""
         self._comm = comm
-        self._ends = ends
+        self._ends = endpoints
         self._sources = sources
         self._ranks = node.view.sources
         self._targets = node.view.targets
@@ -183,11 +190,11 @@ class AsynchronousExchange(Exchange):
     def receive(self) -> Inbox:
         """Return the newest message of each neighbour."""
         age = self._age
-        # Into the mailbox directly: a row without news keeps its message.
+        # Messages are read straight into the mailbox, so a row without a new message keeps its old one.
         for row, source in enumerate(self._sources):
             if self._ranks[row] not in self.lost:
-                new = source.read(self.mailbox.received[row])
-                age[row] = 0 if new or source.finished else self._age_without_news(row, source)
+                has_new_message = source.read(self.mailbox.received[row])
+                age[row] = 0 if has_new_message or source.finished else self._age_without_news(row, source)
         for _, target in self._ends.outgoing:  # A message that had to wait may leave now.
             target.progress()
         if age and 0 not in age:
@@ -203,44 +210,44 @@ class AsynchronousExchange(Exchange):
             self._give_up(rank, why)
 
     def drain(self) -> None:
-        """Discard unexpected messages: all of ranks that share memory, and those of ranks that were given up."""
+        """Discard unexpected MPI messages, which are all those from ranks that share memory or were given up."""
         if self._poll:
             self._poll()
         for rank in self._ranks:
-            expected = rank in self._ends.remote and rank not in self.lost
-            if not expected and self._discard(rank)[0] and rank not in self.lost:
+            is_expected = rank in self._ends.remote and rank not in self.lost
+            if not is_expected and self._discard(rank)[0] and rank not in self.lost:
                 self._give_up(rank, FLOODS)
 
     def leave(self) -> None:
-        """Mark this rank's newest message as the last, and wait until all neighbours have finished; frees nothing."""
+        """Mark this rank's newest message as the last, and wait until all neighbours have finished. Nothing is freed."""
         if self._left:
             return
         self._left = True
         if self._ends.writer:
             self._ends.writer.finish()
-        outgoing = {self._targets[index]: target for index, target in self._ends.outgoing}
+        senders = {self._targets[index]: target for index, target in self._ends.outgoing}
         sources = dict(zip(self._ranks, self._ends.sources, strict=False))  # A method without messages has none.
-        for target in outgoing.values():
+        for target in senders.values():
             target.finish()
-        progress = dict.fromkeys((*sources, *outgoing), read_waiting_clock())
-        # Neighbours still send, and one between machines goes on only when its message is received.
-        spare = np.empty_like(self.mailbox.sent)
-        while waiting := self._find_unfinished(sources, outgoing):
-            for rank, target in outgoing.items():
+        last_progress_time = dict.fromkeys((*sources, *senders), read_waiting_clock())
+        # Neighbours still send, and one on another machine goes on only when its message is received.
+        scratch = np.empty_like(self.mailbox.sent)
+        while pending_ranks := self._find_unfinished(sources, senders):
+            for rank, target in senders.items():
                 if target.progress():
-                    progress[rank] = read_waiting_clock()
+                    last_progress_time[rank] = read_waiting_clock()
             for rank, source in sources.items():
-                if source.read(spare):
-                    progress[rank] = read_waiting_clock()
-            for rank in waiting:
-                quiet = read_waiting_clock() - progress[rank]
-                if quiet > self._patience:
-                    self._give_up(rank, describe_silence(quiet))
+                if source.read(scratch):
+                    last_progress_time[rank] = read_waiting_clock()
+            for rank in pending_ranks:
+                silent_seconds = read_waiting_clock() - last_progress_time[rank]
+                if silent_seconds > self._patience:
+                    self._give_up(rank, describe_silence(silent_seconds))
             self.drain()
             sleep(_PAUSE)
 
     def close(self) -> None:
-        """Leave and free everything; collective, so all ranks must be alive."""
+        """Leave and free all resources. The call is collective, so all ranks must be alive."""
         self.leave()
         for _, target in self._ends.outgoing:
             target.close()
@@ -249,13 +256,16 @@ class AsynchronousExchange(Exchange):
         self._comm.Free()
 
     def _age_without_news(self, row: int, source: Source) -> int:
-        """Return the age of a row whose sender has sent nothing new, and silence the row if it is too old."""
+        """Return the new age of a row whose sender has sent nothing new.
+
+        If the row is too old or its sender has failed, the row is marked as missing and its age is -1.
+        """
         failure = source.failure()
         if failure:
-            if source.read(self.mailbox.received[row]):  # It may have sent one between the first look and its death.
+            if source.read(self.mailbox.received[row]):  # It may have sent a message just before its death.
                 return 0
             self._give_up(self._ranks[row], failure)
-        # -1 stays -1: where nothing was ever received, no round makes it older.
+        # The age -1 stays -1, because a row without a message does not grow older.
         elif self._age[row] < self._max_age:
             return self._age[row] + (self._age[row] >= 0)
         self.mailbox.forget(row)
@@ -266,8 +276,8 @@ class AsynchronousExchange(Exchange):
         if self._on_loss:
             self._on_loss(rank, self.lost[rank])
 
-    def _find_unfinished(self, sources: dict[int, Source], outgoing: dict[int, Outgoing]) -> set[int]:
+    def _find_unfinished(self, sources: dict[int, Source], senders: dict[int, Outgoing]) -> set[int]:
         """Return the neighbours that have not sent their last message, or not received this rank's."""
-        waiting = {rank for rank, target in outgoing.items() if not target.done}
-        waiting |= {rank for rank, source in sources.items() if not (source.finished or source.failure())}
-        return waiting.difference(self.lost)
+        pending_ranks = {rank for rank, target in senders.items() if not target.done}
+        pending_ranks |= {rank for rank, source in sources.items() if not (source.finished or source.failure())}
+        return pending_ranks.difference(self.lost)

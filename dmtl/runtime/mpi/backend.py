@@ -1,12 +1,13 @@
-"""One process of an MPI job: how it connects, stops after a signal, fails and leaves.
+"""The backend of one process in an MPI job: how it connects, stops after a signal, fails and leaves.
 
 Theory of operation
 -------------------
 *Stopping.* A rank that stopped as soon as it gets a signal would leave its neighbours waiting. So the handler lets the
 loop run on and votes for the first round before which it can stop: the loop may have begun the round after the one that
-it last noted in ``Stop.state``. All ranks then run to the latest vote and save that round, which makes it a round from
-which all can resume. A rank that got no signal joins where most ranks have got one; it learns of that in ``_poll``,
-which the exchange calls while it waits. Where only a few have got one, these leave and the others go on.
+it last recorded in ``Stop.state``. All ranks then run to the latest vote and save that round, which makes it a round
+from which all can resume. A rank that got no signal joins where most ranks have got one; it learns of that in
+``_poll``, which the exchange calls while it waits. Where only a few ranks have got a signal, they leave and the others
+go on.
 
 *Time to save.* After SIGTERM or SIGINT mpirun kills its ranks within a quarter of a second. Where the vote takes longer
 than ``SOON``, because a rank is slow or dead, each rank therefore saves the state before its present round at once and
@@ -18,8 +19,8 @@ because the exit code says whether the run has stopped or one rank has left it.
 *A failed rank* ends the whole job, or with ``--on-failure continue`` only its own process: it kills itself, because MPI
 takes an orderly exit for a failure of the job, and its neighbours then lose it as they lose any dead rank.
 
-*The end.* Ranks finish at different times, and one that left alone would look dead. What ranks wait for, and how long,
-is in ``mpi.shutdown``.
+*The end.* Ranks finish at different times, and one that left alone would look dead. ``mpi.shutdown`` describes the
+waits at the end and their time-outs.
 """
 
 from __future__ import annotations
@@ -68,11 +69,14 @@ __all__ = ["MpiBackend"]
 T = TypeVar("T")
 
 SOON = 0.1
-"""Seconds from a signal until the state is saved without a vote."""
+"""The seconds from a signal until the state is saved without waiting for the vote."""
 
 
 class MpiBackend(Connected):
-    """A process of an MPI job. Modules that load MPI are imported where they are used: ``world`` has to load it."""
+    """The backend of one process in an MPI job.
+
+    Modules that load MPI are imported where they are used, because ``world`` must be the first to load it.
+    """
 
     command = "mpirun -n {size} dmtl run"
     collective: MpiCollective
@@ -80,44 +84,47 @@ class MpiBackend(Connected):
     def __init__(
         self, owns_job: bool = False, settings: Mapping[str, Any] | None = None, comm: Intracomm | None = None
     ) -> None:
-        """Start MPI and join the processes of ``comm``, by default all; collective.
+        """Start MPI and join the processes of ``comm``, by default all processes. The call is collective.
 
-        Only the command line ``owns_job``, and ends it by ``exit``. Any other caller is a program that may use MPI
-        itself. The ``settings`` of the run, which need not be checked, bound the waits before round 0.
+        ``owns_job`` is true only for the command line, which ends the job by ``exit``. Any other caller is a program
+        that may use MPI itself. The ``settings`` of the run, which need not be checked, bound the waits before round 0.
         """
-        departure.announce()  # An earlier run may have left it.
+        departure.announce()  # An earlier run may have left a notice pending.
         stalls.set_limits(settings or {})
         stalls.ask_on(None)
         if comm is not None:
             watchdog.disarm()  # Processes outside it may end at any time.
-        everybody = world(owns_job or not fault_tolerant())
-        self.comm = everybody if owns_job else duplicate(comm or everybody)
+        world_comm = world(owns_job or not fault_tolerant())
+        self.comm = world_comm if owns_job else duplicate(comm or world_comm)
         stalls.ask_on(self.comm)
         super().__init__(MpiCollective(self.comm), local_rank())
         self.launcher = f"mpirun -n {self.comm.size} "
         self.alone = False
-        """whether this rank stops and others go on"""
+        """Whether this rank stops while the others go on."""
         self.threads = stalls.many_threads()
-        """whether another thread than the main one may call the exchange"""
+        """Whether threads other than the main one may call the exchange."""
         self._awaited = True
-        """whether the next thing that other ranks do with this one is ``gather``"""
+        """Whether the other ranks will next wait for this one in ``gather``."""
         self.can_finalise = True
         self._have_all_begun = False
         self._save_at = inf
-        """when to save without a vote, by a monotonic clock"""
+        """The monotonic time at which the state is saved without waiting for the vote."""
 
     def ways(self, plan: Plan) -> Sequence[Way]:
-        """Return what this job lacks."""
-        ways = [MPI, SEVERAL_TASKS] if self.has_groups(plan) else [MPI]
-        return ways if fault_tolerant() else [*ways, WITHOUT_ULFM]
+        """Return the features that this MPI job does not support."""
+        restrictions = [MPI, SEVERAL_TASKS] if self.has_groups(plan) else [MPI]
+        return restrictions if fault_tolerant() else [*restrictions, WITHOUT_ULFM]
 
     def end_questions(self, identity: str) -> bool:
-        """Ask the last question, which is for the ``identity``."""
+        """Make the last collective query of the planning, and return whether all processes have this ``identity``."""
         self._awaited = False
         return self.collective.compare_and_close(identity.encode())
 
     def compare(self, error: DmtlError | None, identity: str = "", shape: tuple[int, int] = (0, 0)) -> None:
-        """Compare this process with all others, and let none wait for the answers of one that has failed."""
+        """Raise AgreedError if any process has an ``error`` or another ``identity``. The call is collective.
+
+        The collective is closed first, so that no process waits for the answers of one that has failed.
+        """
         self._awaited = False
         self.collective.close(failed=True)
         code, text, reason = agree(self.comm, identity, None if isinstance(error, ElsewhereError) else error, shape)
@@ -125,7 +132,7 @@ class MpiBackend(Connected):
             raise AgreedError(text.removeprefix("error: "), code, reason) from error
 
     def together(self, work: Callable[[], T]) -> T:
-        """Return the result of ``work`` once it has succeeded in all processes, which compare errors only if any."""
+        """Return the result of ``work`` once it has succeeded in all processes. Errors are compared only if any occur."""
         results = list[T]()
 
         def store_result() -> int:
@@ -137,23 +144,23 @@ class MpiBackend(Connected):
 
     def gather(self, numbers: Sequence[int]) -> list[list[int]]:
         """Return the ``numbers`` of each process."""
-        awaited = self._awaited
+        was_awaited = self._awaited
         self._awaited = False  # After an error all ranks know of it.
-        gathered = gather_rounds(self.comm, numbers)
-        self._awaited = awaited
-        return gathered
+        numbers_by_process = gather_rounds(self.comm, numbers)
+        self._awaited = was_awaited
+        return numbers_by_process
 
     def open(self, plan: Plan) -> None:
-        """Take the plan that ``plan_together`` has returned."""
+        """Adopt the plan that ``plan_together`` has returned, and decide which optional features the job can use."""
         super().open(plan)
         unit = self.unit
         self.admits = fault_tolerant() and isinstance(unit, Node) and not (unit.channel and unit.channel.feedback)
         self.says_stop = False
         self._neighbours = {rank for rank in (*unit.view.sources, *unit.view.targets) if rank < self.comm.size}
-        """those in this job"""
+        """The neighbours that belong to this MPI job."""
         attacks = [part for faults in plan.byzantine.values() for part in parts(faults.attack)]
         breaks_edges = plan.conditions.later or any(isinstance(attack, ProtocolAttack) for attack in attacks)
-        # The messages of a twin would cost a private method its epsilon again.
+        # The messages of a twin would spend the privacy budget of a private method a second time.
         self.plays_twin = not (breaks_edges or Needs.CLIPPING in plan.algorithm.needs)
         self.shares_results &= not (breaks_edges or plan.config.asynchronous)
 
@@ -169,31 +176,34 @@ class MpiBackend(Connected):
         collective.close()
 
     def group_twin(self, twin: Plan, nodes: Sequence[Node]) -> Group:
-        """Return the group of the silent twin's nodes in this process; collective."""
+        """Return the group of the silent twin's nodes in this process. The call is collective."""
         if isinstance(self.unit, Node):
             return SingleRank(nodes[0])
         return Group(nodes, places_of(twin, self.comm.size, twin.seat), self.comm.rank)
 
     def connect_twin(self, group: Group) -> None:
-        """Open the ``twin_exchange``; collective."""
+        """Open the ``twin_exchange``. The call is collective."""
         from dmtl.runtime.mpi._twin_exchange import MpiTwinExchange
 
         self.twin_exchange = MpiTwinExchange(self.comm, group, self.plan.config, self._connections, self._poll)
         self._confirm_start()
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
-        """Open the exchange; collective."""
+        """Open the exchange. The call is collective."""
         super().connect(run, states, stack)
         self._confirm_start()
 
     def _confirm_start(self) -> None:
-        """Spare a rank with fault tolerance from asking all others at its end whether they have begun; collective."""
+        """With fault tolerance, record whether all ranks have begun, which saves asking them at the end.
+
+        The call is collective.
+        """
         from dmtl.runtime.mpi.shutdown import confirm_start
 
         self._have_all_begun = fault_tolerant() and confirm_start(self.comm)
 
     def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
-        """Open the notices and the exchange; collective."""
+        """Open the channel for status notices, and return the exchange of this process. The call is collective."""
         from dmtl.runtime.mpi.notices import Notices
         from dmtl.runtime.mpi.shutdown import collective_setup
         from dmtl.runtime.mpi.sync import connect
@@ -211,8 +221,8 @@ class MpiBackend(Connected):
         if config.asynchronous:
             from dmtl.runtime.mpi.asynchronous import connect_async
 
-            late = bool(conditions.link.delay or conditions.link.jitter or conditions.link.drop)
-            delay = (lambda source, count: conditions.delay(count, source, self.comm.rank)) if late else None
+            has_delays = bool(conditions.link.delay or conditions.link.jitter or conditions.link.drop)
+            delay = (lambda source, count: conditions.delay(count, source, self.comm.rank)) if has_delays else None
             return connect_async(comm, node, config.max_age, False, delay, self._on_loss, config.patience, self._poll)
         exchange = connect(
             *(comm, node, states[0], config.patience, self._on_loss),
@@ -231,20 +241,26 @@ class MpiBackend(Connected):
         return exchange
 
     def share_results(self, content: bytes) -> Mapping[int, bytes]:
-        """Return the contents of the other processes that have finished."""
+        """Send ``content`` to the other processes, and return the content of each one that has finished."""
         return self._results.swap(content)
 
     def _list_gone(self) -> set[int]:
-        """Return the processes that have failed or were given up. Without fault tolerance, ``leave`` has heard all."""
+        """Return the processes that have failed or were given up.
+
+        Without fault tolerance, ``leave`` has already received all notices.
+        """
         from dmtl.runtime.mpi.notices import Status
 
         if fault_tolerant():
             self.notices.read()
-        failed = {process for process, notice in self.notices.heard.items() if notice.status == Status.FAILED}
-        return failed.union(self.exchange.lost)
+        failed_processes = {process for process, notice in self.notices.heard.items() if notice.status == Status.FAILED}
+        return failed_processes.union(self.exchange.lost)
 
     def _open_port(self, stack: ExitStack) -> Arrivals | None:
-        """Open a port for neighbours that return or join, unless none may; ``stack`` closes it. Collective."""
+        """Open a port for neighbours that return or join, or return None if none may. The call is collective.
+
+        ``stack`` closes the port.
+        """
         if self.address is None or not (self.admits and self.run.writes):
             return None
         from dmtl.runtime.links.arrivals import Arrivals
@@ -259,7 +275,7 @@ class MpiBackend(Connected):
         return arrivals
 
     def on_signal(self, round: int, number: int) -> None:
-        """Note when to save."""
+        """Set the time for an emergency checkpoint if the launcher will soon kill this process."""
         if self._killed_soon:
             self._save_at = monotonic() + SOON
 
@@ -268,26 +284,28 @@ class MpiBackend(Connected):
         from dmtl.runtime.mpi.shutdown import stop_round
 
         config = self.plan.config
-        soon = min(SOON, max(0.0, self._save_at - monotonic()))
+        first_timeout = min(SOON, max(0.0, self._save_at - monotonic()))
         self._save_at = inf
         self._vote()
-        agreement = stop_round(self.notices, self.reach, soon)  # It is usually there at once, which saves a checkpoint.
+        agreement = stop_round(
+            self.notices, self.reach, first_timeout
+        )  # Usually this returns at once, which avoids one save.
         if agreement is None:
             if self._killed_soon:
                 self._save_now(states)
             agreement = stop_round(self.notices, self.reach, config.patience or inf)
         if agreement is not None:
-            last, together = agreement
-            self.alone = not together
+            final_round, do_all_stop = agreement
+            self.alone = not do_all_stop
             if not config.asynchronous:
-                self.stop.round = min(last, config.rounds)
+                self.stop.round = min(final_round, config.rounds)
                 states = self.play(states)
             if states[0].view.round < config.rounds:
                 self._tell_stop(states[0].view.round)
         return states
 
     def speaks(self) -> bool:
-        """Return whether this is rank 0, or the first of those that have lost it."""
+        """Return whether this process reports the result: rank 0, or after its death the first rank to claim its role."""
         if self.first or not fault_tolerant():
             return self.first
         loss = self.exchange.lost.get(0)
@@ -295,7 +313,7 @@ class MpiBackend(Connected):
         return is_dead and is_first(self.folder, ".rank-0000.replaced")
 
     def fail(self, error: BaseException) -> None:
-        """Leave by an exception, at any time; no rank waits for this one, whoever catches the exception.
+        """Leave the run because of an exception, at any time. No rank waits for this one, even if it is caught.
 
         With ``--on-failure continue`` log the error and kill this process, so that the others see a dead rank.
         """
@@ -306,19 +324,19 @@ class MpiBackend(Connected):
         else:
             self._depart()
         if hasattr(self, "plan") and self.plan.config.on_failure == "continue" and isinstance(error, Exception):
-            why = f" {error}" if isinstance(error, DmtlError) else f"\n{''.join(traceback.format_exception(error))}"
-            logging.getLogger("dmtl").error("dmtl: %s gives up:%s", self._name(self.comm.rank), why)
+            details = f" {error}" if isinstance(error, DmtlError) else f"\n{''.join(traceback.format_exception(error))}"
+            logging.getLogger("dmtl").error("dmtl: %s gives up:%s", self._name(self.comm.rank), details)
             os.kill(os.getpid(), signal.SIGKILL)  # An orderly exit without MPI_Finalize would end the whole job.
 
     def _depart(self) -> None:
-        """Have the others go on without this rank, which is somewhere inside a round."""
+        """Schedule a notice of failure, so that the others go on without this rank, which has failed inside a round."""
         from dmtl.runtime.mpi.notices import Notice, Status
         from dmtl.runtime.mpi.shutdown import farewell
 
         notices = self.notices
         notice = Notice(Status.FAILED, self.stop.state.view.round if self.stop.state else self.begin)
         if notices.mine.status < Status.FINISHED:
-            # Without fault tolerance MPI_Finalize waits for the others; with it they may not have taken the notice.
+            # Without fault tolerance MPI_Finalize waits for the others; with it they may not have the notice yet.
             ranks = self._neighbours if fault_tolerant() else ()
             departure.plan(
                 lambda: notices.say(notice, notices.others),
@@ -326,7 +344,7 @@ class MpiBackend(Connected):
             )
 
     def exit(self, code: int) -> None:
-        """Finalise MPI with all ranks, or end this process: MPI_Finalize would wait for those that have gone."""
+        """Finalise MPI with all ranks, or exit at once if MPI_Finalize would wait for ranks that have gone."""
         from dmtl.runtime.mpi.shutdown import LONGEST, die_of, finalize, leave_at_once
 
         if self.alone:
@@ -349,7 +367,8 @@ class MpiBackend(Connected):
     def _would_end_others(self) -> bool:
         """Wait for all other ranks after a finished run with a lost edge; return whether some may still be running.
 
-        A fault-tolerant mpirun kills them at the first exit code above 0. So that code is left to those that end later.
+        A fault-tolerant mpirun kills them at the first exit code above 0. So only the ranks that end later return such
+        a code.
         """
         from dmtl.runtime.mpi.shutdown import farewell
 
@@ -358,11 +377,11 @@ class MpiBackend(Connected):
         return not farewell(self.notices, self.notices.others, self.plan.config.patience, self.exchange, with_lost=True)
 
     def leave(self, states: States) -> None:
-        """Wait for the ranks that still need this one and free what can be freed."""
+        """Wait for the ranks that still need this one, and free the MPI resources that can be freed."""
         self.can_finalise = self._farewell(states[0].view.round)
 
     def _farewell(self, round: int) -> bool:
-        """Return whether this rank finalises MPI with the others."""
+        """Announce that this rank has finished, wait for the others, and return whether MPI can be finalised."""
         from dmtl.runtime.mpi.malformed import protocol_attack
         from dmtl.runtime.mpi.notices import Notice, Status
         from dmtl.runtime.mpi.shutdown import LONGEST, farewell, finish_together
@@ -372,21 +391,21 @@ class MpiBackend(Connected):
         exchange = self.exchange
         notices = self.notices
         exchange.leave()  # This comes first, because neighbours may wait for this rank's last message.
-        lost = self._neighbours & exchange.lost.keys()
-        notices.say(Notice(Status.FINISHED_WITH_LOSS if lost else Status.FINISHED, round), self._neighbours)
+        lost_neighbours = self._neighbours & exchange.lost.keys()
+        notices.say(Notice(Status.FINISHED_WITH_LOSS if lost_neighbours else Status.FINISHED, round), self._neighbours)
         # An attacker without edges is here long before the others, and must neither end the job nor look dead to them.
-        attacks = isinstance(self.unit, Node) and protocol_attack(self.unit) is not None
-        patience = 0.0 if attacks else self.plan.config.patience
+        is_attacker = isinstance(self.unit, Node) and protocol_attack(self.unit) is not None
+        patience = 0.0 if is_attacker else self.plan.config.patience
         if fault_tolerant():
             # A rank that has not begun yet would take this one's end for a death before round 0.
             have_begun = self._have_all_begun or (not self.plan.config.asynchronous and self.reached_by_all(round))
-            begun = () if have_begun else notices.others
-            # The verdict, which the first process tells, needs the last events of all.
-            awaited = notices.others if self.first and self.twin_exchange else self._neighbours
-            farewell(notices, awaited, patience, exchange, with_lost=attacks, begun=begun)
+            unconfirmed_ranks = () if have_begun else notices.others
+            # The verdict, which the first process reports, needs the last events of all processes.
+            awaited_ranks = notices.others if self.first and self.twin_exchange else self._neighbours
+            farewell(notices, awaited_ranks, patience, exchange, with_lost=is_attacker, begun=unconfirmed_ranks)
             self._report_dead()
             return False
-        if self.plan.config.asynchronous and not lost:
+        if self.plan.config.asynchronous and not lost_neighbours:
             patience = 0.0  # Others may finish long after this rank.
         if finish_together(notices, self._neighbours, patience, exchange):
             if self.twin_exchange:
@@ -395,29 +414,32 @@ class MpiBackend(Connected):
             notices.close()
             return True
         has_failed = any(notice.status == Status.FAILED for notice in notices.heard.values())
-        return has_failed or notices.meet(LONGEST, exchange.drain)  # One that has failed does not come.
+        return has_failed or notices.meet(LONGEST, exchange.drain)  # A failed rank never enters the barrier.
 
     def _report_dead(self) -> None:
-        """Tell which neighbours have died, unless another rank has."""
-        silent = self.notices.dead() & self._neighbours
-        # A rank that has been stopped for a while may not get the last words of others.
-        finished = choose_files(self.folder).results if silent and self.run.writes else {}
-        dead = {rank: -1 for rank in silent if f"rank-{self._ranks(rank)[0]:04d}.npz" not in finished}
-        dead |= {rank: loss.round for rank, loss in self.exchange.lost.items() if loss.why == DIED}
-        left = {rank for rank, notice in self.notices.heard.items() if notice.status}
-        # The first of its machine, because a rank that returns clears its files, and of all machines.
-        new = {
-            rank: dead[process]
-            for process in dead.keys() - left
+        """Warn the user of neighbours that have died, unless another rank has already done so."""
+        silent_neighbours = self.notices.dead() & self._neighbours
+        # A rank that has been stopped for a while may miss the last notices of others.
+        result_files = choose_files(self.folder).results if silent_neighbours and self.run.writes else {}
+        death_rounds = {
+            rank: -1 for rank in silent_neighbours if f"rank-{self._ranks(rank)[0]:04d}.npz" not in result_files
+        }
+        death_rounds |= {rank: loss.round for rank, loss in self.exchange.lost.items() if loss.why == DIED}
+        departed_processes = {rank for rank, notice in self.notices.heard.items() if notice.status}
+        # The reporter must be the first on all machines, by a marker file. It must also be the first on its own
+        # machine, because a rank that returns clears its marker files.
+        unreported_deaths = {
+            rank: death_rounds[process]
+            for process in death_rounds.keys() - departed_processes
             if watchdog.is_first(f"died-{process}")
             for rank in self._ranks(process)
             if not self.run.writes or is_first(self.folder, f".rank-{rank:04d}.died")
         }
-        if new:
-            self.run.tell(describe_deaths(new, not self.run.halted), warning=True, urgent=True)
+        if unreported_deaths:
+            self.run.tell(describe_deaths(unreported_deaths, not self.run.halted), warning=True, urgent=True)
 
     def _vote(self) -> None:
-        """Tell all ranks before which round this one can stop."""
+        """Send all ranks the round before which this rank can stop, unless it has already sent a status."""
         from dmtl.runtime.mpi.notices import Notice, Status
 
         if not self.notices.mine.status:
@@ -425,16 +447,16 @@ class MpiBackend(Connected):
             self.notices.say(notice, self.notices.others)
 
     def _poll(self) -> None:
-        """Hear the other ranks, join them if most have got a signal, and save if the vote takes too long."""
+        """Process the notices of other ranks, stop too if most have got a signal, and save if the vote is too slow."""
         from dmtl.runtime.mpi.shutdown import majority_signal
 
-        heard = self.notices.read()
+        senders = self.notices.read()
         for rank in self.notices.flooding:  # It may neither slow this rank down nor be waited for.
             self.exchange.give_up(rank, FLOODS)
         for rank in self._find_finished():
             self.exchange.give_up(rank, mark(Kind.LEFT, f"has left after {self.notices.heard[rank].round} rounds"))
-        if heard and not self.signals.number and (number := majority_signal(self.notices)):
-            signal.raise_signal(number)  # It takes the same way as a signal from outside.
+        if senders and not self.signals.number and (signal_number := majority_signal(self.notices)):
+            signal.raise_signal(signal_number)  # It is handled like a signal from outside.
         if self.signals.number:
             self._vote()
         if monotonic() > self._save_at:
@@ -448,19 +470,21 @@ class MpiBackend(Connected):
         if self.stop.state is None:
             return []
         round = self.stop.state.view.round
-        known = self.notices.heard.items()
-        if self.plan.config.asynchronous:  # Its last message says that it has finished, unless it has left by an error.
-            return [rank for rank, notice in known if notice.status == Status.FAILED]
-        gone = [rank for rank, notice in known if notice.status >= Status.FINISHED and notice.round <= round]
-        return [rank for rank in gone if rank in self._neighbours and rank not in self.exchange.lost]
+        notices = self.notices.heard.items()
+        if self.plan.config.asynchronous:  # A rank marks its last message, unless it has left by an error.
+            return [rank for rank, notice in notices if notice.status == Status.FAILED]
+        finished_ranks = [
+            rank for rank, notice in notices if notice.status >= Status.FINISHED and notice.round <= round
+        ]
+        return [rank for rank in finished_ranks if rank in self._neighbours and rank not in self.exchange.lost]
 
     @property
     def _killed_soon(self) -> bool:
-        """Whether this process is killed soon after the signal."""
+        """Whether the launcher will kill this process soon, as it does after any stop signal but SIGUSR1."""
         return self.signals.number != signal.SIGUSR1
 
     def _save_now(self, states: States) -> None:
-        """Save the state before the present round; the first rank to do so tells how to resume."""
+        """Save the state before the present round. The first rank to do so tells the user how to resume."""
         from dmtl.runtime.mpi.shutdown import majority_signal
 
         if states:
@@ -469,7 +493,7 @@ class MpiBackend(Connected):
                 self._tell_stop(states[0].view.round)
 
     def _tell_stop(self, round: int) -> None:
-        """Tell how to resume, unless another rank has; or that this rank alone stops."""
+        """Tell the user how to resume, unless another rank has done so, or warn that this rank stops alone."""
         if not self.alone:
             if is_first(self.folder, ".stopped"):
                 self.run.tell(self.describe_stop(round), urgent=True)
@@ -483,17 +507,17 @@ class MpiBackend(Connected):
         return self.unit.places.ranks(process) if isinstance(self.unit, Group) else [process]
 
     def _name(self, process: int) -> str:
-        """Return how a message calls a process."""
+        """Return the name of a process for messages to the user."""
         ranks = self._ranks(process)
         return f"{'the process of ' if len(ranks) > 1 else ''}{name_sites(ranks, {})}"
 
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
-        """Note an edge that was given up; dead ranks are reported at the end, by one rank for all."""
+        """Log an edge that was given up. Dead ranks are reported to the user only at the end, by one rank."""
         if isinstance(self.unit, Group):  # The exchange counts messages, and a round may have several.
             loss = loss._replace(round=self.stop.state.view.round if self.stop.state else self.begin)
             cast(dict[int, LostEdge], self.exchange.lost)[neighbour] = loss
         self.run.note("lost", self._ranks(neighbour), round=loss.round, why=loss.why)
         if loss.why != DIED and not self.run.halted:
-            parting = f"{self._name(self.comm.rank)} goes on without {self._name(neighbour)}"
-            text = f"{parting} from round {loss.round} on: it {loss.why}."
+            prefix = f"{self._name(self.comm.rank)} goes on without {self._name(neighbour)}"
+            text = f"{prefix} from round {loss.round} on: it {loss.why}."
             self.run.tell(text, warning=True, urgent=True)

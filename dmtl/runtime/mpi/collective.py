@@ -1,11 +1,11 @@
-"""The ``Collective`` of an MPI rank: it asks questions before round 0 by collective operations.
+"""The ``Collective`` of an MPI rank, which gathers answers to queries from all ranks before round 0.
 
 Theory of operation
 -------------------
 A rank whose file is missing must not leave the others waiting for its answer. So each answer is preceded by a record of
-fixed size: whether the rank has failed, what it is asked, and how long its answer is. From the same table all ranks
-conclude the same: to go on, or to leave and compare their errors (``handshake.agree``). A rank that fails takes part in
-one more question, as a failure; ``close`` is the last one for those that do not.
+fixed size: whether the rank has failed, a digest of the query, and how long its answer is. From the same table all
+ranks conclude the same: to go on, or to leave and compare their errors (``handshake.agree``). A rank that fails takes
+part in one more query, to signal its failure. For all other ranks, ``close`` is the last query.
 
 The answers follow in a second call, at their true lengths, once all ranks have checked the claimed lengths against
 ``LONGEST``. The record has the same size in every release, so that ranks of different releases can tell each other
@@ -31,20 +31,22 @@ if TYPE_CHECKING:
 __all__ = ["ElsewhereError", "MpiCollective", "gather_contents", "gather_records"]
 
 LONGEST = 2**28
-"""bytes of the answers of all ranks"""
+"""The maximum total size in bytes of the answers of all ranks to one query."""
 _LARGEST_COPY = 2**13
-"""Longer answers are views of one buffer, because copies would double the memory that a large job needs."""
+"""Answers of more bytes than this are views of one buffer, because copies would double the memory that a large job
+needs.
+"""
 _PROTOCOL = "true lengths"
-"""Part of each digest. It must change with the calls that follow a record, which other releases would not match."""
+"""A part of each digest. Change it whenever the MPI calls after a record change, as other releases would not match."""
 _FAILED = -1
 
 
 class ElsewhereError(DmtlError):
-    """Another rank has failed, and says why."""
+    """Another rank has failed, and that rank reports the reason."""
 
 
 class MpiCollective(Collective):
-    """A rank of an MPI job that plans its run."""
+    """The collective operations by which a rank of an MPI job plans its run with the other ranks."""
 
     delivers = True
 
@@ -55,7 +57,7 @@ class MpiCollective(Collective):
         self._open = True
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
-        """Return the answers of all ranks; raise ElsewhereError if one has failed."""
+        """Send ``fact`` to all ranks, and return the answer of each. Raise ElsewhereError if a rank has failed."""
         assert self._open, f"{topic} is asked after the ranks have agreed"
         digest = int.from_bytes(hashlib.sha256(f"{topic} {_PROTOCOL}".encode()).digest()[:7], "little")
         digests, lengths = gather_records(self._comm, digest, len(fact))
@@ -79,14 +81,17 @@ class MpiCollective(Collective):
         return cast("list[bytes]", answers) if min(lengths) > _LARGEST_COPY else [*map(bytes, answers)]
 
     def deliver(self, topic: str, messages: Sequence[bytes]) -> Sequence[bytes | bytearray]:
-        """Return the message of each rank for this one; raise ElsewhereError if a rank has failed."""
+        """Send ``messages[k]`` to rank k, and return each rank's message for this one.
+
+        Raises ElsewhereError if a rank has failed.
+        """
         from dmtl.runtime.mpi._all_to_all import exchange_messages
 
         self.exchange(topic, b"")  # A process that has failed would not take part.
         return exchange_messages(self._comm, messages)
 
     def close(self, failed: bool = False) -> None:
-        """Ask the last question; ``failed`` tells the others not to wait for this rank."""
+        """Make the last query. With ``failed``, notify the other ranks that they must not wait for this one."""
         if self._open and failed:
             self._open = False
             gather_records(self._comm, 0, _FAILED)
@@ -94,14 +99,17 @@ class MpiCollective(Collective):
             self.compare_and_close(b"")
 
     def compare_and_close(self, identity: bytes) -> bool:
-        """Ask the last question, and return whether all ranks have this ``identity``."""
+        """Make the last query, and return whether all ranks have this ``identity``."""
         identities = self.exchange("end", identity)
         self._open = False
         return len(set(identities)) == 1
 
 
 def gather_records(comm: MPI.Intracomm, first: int, second: int) -> tuple[list[int], list[int]]:
-    """Return the first and the second number of every rank, as Python's integers, whose sums cannot overflow."""
+    """Gather two numbers from every rank, and return the list of first numbers and the list of second numbers.
+
+    The lists hold Python integers, whose sums cannot overflow.
+    """
     from dmtl.runtime.mpi.shutdown import collective_setup  # This loads MPI.
 
     table = np.empty((comm.size, 2), np.int64)
@@ -111,13 +119,13 @@ def gather_records(comm: MPI.Intracomm, first: int, second: int) -> tuple[list[i
 
 
 def gather_contents(comm: MPI.Intracomm, content: bytes, lengths: Sequence[int]) -> list[memoryview]:
-    """Return the content of every rank, read-only. All ranks pass the same ``lengths``, which they have checked."""
+    """Gather the ``content`` of every rank as read-only views. All ranks pass the same, validated ``lengths``."""
     from dmtl.runtime.mpi.shutdown import collective_setup
 
     *starts, total = accumulate(lengths, initial=0)
-    received = np.zeros(total, np.uint8)  # A rank that sends less than it claims must not expose stale memory.
+    buffer = np.zeros(total, np.uint8)  # A rank that sends less than it claims must not expose stale memory.
     if total:
         with collective_setup(comm):
-            comm.Allgatherv(np.frombuffer(content, np.uint8), (received, (lengths, starts)))
-    view = received.data.toreadonly()
+            comm.Allgatherv(np.frombuffer(content, np.uint8), (buffer, (lengths, starts)))
+    view = buffer.data.toreadonly()
     return [view[start : start + length] for start, length in zip(starts, lengths, strict=True)]

@@ -1,4 +1,4 @@
-"""A rank that leaves a run by an exception while its process lives on.
+"""Notifies the other ranks when this rank leaves a run by an exception while its process lives on.
 
 Theory of operation
 -------------------
@@ -6,7 +6,7 @@ An exception that nobody catches ends the job (``world.guard``). But SystemExit 
 exception, and a framework may have a hook of its own. The other ranks must not wait for such a rank, and must not be
 killed either: all of them may be about to leave in the same way, after they have saved.
 
-Where the exception leaves the run, it is not known yet which of these it will be. So the rank tells the others after
+Where the exception leaves the run, it is not known yet which of these it will be. So the rank notifies the others after
 ``DELAY`` seconds, at the end of the process, or before it joins the next run, whichever comes first; an uncaught
 exception has ended the job by then.
 """
@@ -25,10 +25,10 @@ from dmtl.runtime.mpi.stalls import many_threads
 __all__ = ["announce", "cancel", "plan", "seen"]
 
 DELAY = 1.0
-"""Seconds in which an uncaught exception reaches the top of a program."""
+"""The seconds within which an uncaught exception reaches the top of a program."""
 
 seen = Event()
-"""Set where another rank has left before round 0: it may never finalise MPI."""
+"""This is set once another rank has left before round 0. Such a rank may never finalise MPI."""
 
 _pending: list[Callable[[], object]] = []
 _exits: list[Callable[[], None]] = []
@@ -36,11 +36,11 @@ _lock = Lock()
 
 
 def plan(tell: Callable[[], object], wait: Callable[[], object] | None = None) -> None:
-    """Have ``tell`` called once, soon, and ``wait`` after it at the end of the process."""
-    process = os.getpid()
+    """Schedule one call of ``tell``, soon or at exit, and a call of ``wait`` after it at the exit of the process."""
+    pid = os.getpid()
 
     def at_exit() -> None:
-        if os.getpid() == process:  # A forked copy of the process is no rank.
+        if os.getpid() == pid:  # A forked copy of the process is no rank.
             announce()
             if wait:
                 with suppress(DmtlError, RuntimeError):
@@ -56,7 +56,7 @@ def plan(tell: Callable[[], object], wait: Callable[[], object] | None = None) -
 
 
 def announce() -> None:
-    """Tell the other ranks now what is still to be told."""
+    """Send the scheduled notices of departure to the other ranks now."""
     with _lock:
         while _pending:
             with suppress(DmtlError, RuntimeError):  # MPI fails if the job has ended, whose reason is printed.
@@ -64,7 +64,7 @@ def announce() -> None:
 
 
 def cancel() -> None:
-    """Tell nothing and wait for nobody: the job ends."""
+    """Cancel all scheduled notices and waits, because the whole job ends."""
     _pending.clear()
     while _exits:
         atexit.unregister(_exits.pop())

@@ -1,4 +1,4 @@
-"""The bytes of one message between machines, and what they must look like to be accepted."""
+"""The byte layout of an asynchronous message between machines, and its integrity check."""
 
 from __future__ import annotations
 
@@ -15,37 +15,40 @@ _LAST = 1
 _CHECKSUM = -2
 _BACK = -1
 _AROUND = 2
-"""64-bit words before the payload, and after it"""
+"""The number of 64-bit words before the payload, and also after it."""
 
 
 class Frame:
-    """A buffer for one message: counter, whether it is the last, payload, checksum, counter."""
+    """The buffer of one message.
+
+    It holds a counter, a last-message flag, the payload, a checksum and the counter again.
+    """
 
     def __init__(self, shape: tuple[int, int], dtype: DTypeLike) -> None:
         size = shape[0] * shape[1] * np.dtype(dtype).itemsize
-        # Whole words, so that counters are aligned and all bytes have one type.
-        filled = -(-size // 8)
-        self.buffer = np.zeros(filled + 2 * _AROUND, np.int64)
-        """what is transmitted"""
+        # The payload takes whole words, so that counters are aligned and all bytes have one type.
+        payload_words = -(-size // 8)
+        self.buffer = np.zeros(payload_words + 2 * _AROUND, np.int64)
+        """The array that is transmitted."""
         self.payload: NDArray[Any] = self.buffer[_AROUND:-_AROUND].view(np.uint8)[:size].view(dtype).reshape(shape)
-        """(f, d)"""
+        """A view of the payload within the buffer, of shape (f, d)."""
 
-    def seal(self, count: int, last: bool) -> None:
-        """Write everything but the payload; ``count`` is at least 1."""
-        # At both ends, since a message may be cut or arrive in chunks.
+    def seal(self, count: int, is_last: bool) -> None:
+        """Write the counters, the last-message flag and the checksum around the payload. ``count`` is at least 1."""
+        # The counter is at both ends, since a message may be cut or arrive in chunks.
         self.buffer[_FRONT] = self.buffer[_BACK] = count
-        self.buffer[_LAST] = last
+        self.buffer[_LAST] = is_last
         self.buffer[_CHECKSUM] = self._checksum()
 
     def count(self) -> int:
-        """Return the counter of a received message; 0 if any byte of it is wrong."""
+        """Return the counter of a received message, or 0 if the message is corrupt."""
         count = int(self.buffer[_FRONT])
-        intact = count == self.buffer[_BACK] and self.buffer[_CHECKSUM] == self._checksum()
-        return count if intact else 0
+        is_intact = count == self.buffer[_BACK] and self.buffer[_CHECKSUM] == self._checksum()
+        return count if is_intact else 0
 
     @property
     def last(self) -> bool:
-        """Whether its sender sends no more."""
+        """Whether this is the last message of its sender."""
         return bool(self.buffer[_LAST])
 
     def _checksum(self) -> int:

@@ -1,15 +1,16 @@
-"""The comparison before round 0: have all ranks got this far, and do they run the same thing?
+"""Checks before round 0 that no rank has failed and that all ranks run the same experiment.
 
 Theory of operation
 -------------------
-Before round 0 each rank catches its own errors and brings them here, in place of leaving: a rank that left alone would
-let the others wait for ever. All ranks exchange records of a fixed size with one Allgather, each decides from the same
-table, and so all continue or all leave with the same exit code. One rank prints for all that have the same error.
-These records are long, so ranks call ``agree`` only when a shorter exchange has shown an error or a difference.
+Before round 0 each rank catches its own errors and passes them to this module instead of exiting: a rank that left
+alone would let the others wait for ever. All ranks exchange records of a fixed size with one Allgather, each decides
+from the same table, and so all continue or all leave with the same exit code. One rank prints for all that have the
+same error. These records are long, so ranks call ``agree`` only when a shorter exchange has shown an error or a
+difference.
 
-``agree`` and ``gather_rounds`` are collective: every rank calls them in the same order, an error or not. They wait for
-the slowest rank; one that dies or hangs meanwhile is reported by ``shutdown.collective_setup``. Once the loop
-has begun no such comparison takes place, and a rank knows of its neighbours only.
+``agree`` and ``gather_rounds`` are collective: every rank calls them in the same order, whether it has an error or not.
+They wait for the slowest rank; one that dies or hangs meanwhile is reported by ``shutdown.collective_setup``. Once the
+loop has begun no such comparison takes place, and a rank knows of its neighbours only.
 """
 
 from __future__ import annotations
@@ -39,43 +40,43 @@ _SAME = "Start all ranks with the same command and the same version of dmtl."
 
 
 class Agreement(NamedTuple):
-    """What a rank learns from the comparison."""
+    """The result of comparing all ranks, as one rank sees it."""
 
     exit_code: int
-    """0: continue"""
+    """The exit code of all ranks, or 0 if they continue."""
     message: str
-    """what this rank prints; empty on all but one of those that would print the same"""
+    """The text that this rank prints. Of ranks that would print the same text, only one has it."""
     reason: str
-    """what has gone wrong, on every rank: its own error, or else the first"""
+    """The cause of the failure, set on every rank: the rank's own error, or else that of the first rank with one."""
 
 
 def agree(comm: MPI.Intracomm, digest: str, error: DmtlError | None, shape: tuple[int, int] = (0, 0)) -> Agreement:
-    """Compare what all ranks are about to run; collective over ``comm``.
+    """Compare the errors and experiments of all ranks, and return whether and why they must exit.
 
-    ``digest``: 64 hexadecimal digits of everything that must be the same; ``error``: what went wrong on this rank;
-    ``shape``: (f, d) of its messages.
+    ``digest`` is a hash, in 64 hexadecimal digits, of everything that must be equal on all ranks. ``error`` is this
+    rank's error, if any, and ``shape`` is the shape (f, d) of its messages. The call is collective over ``comm``.
     """
     records = _gather(comm, digest, error, shape)
     errors = [(code, text) for code, _, text in records]
     if any(code for code, _ in errors):
         # All leave with one exit code, or the launcher would report an arbitrary one.
-        first = next(rank for rank, (code, _) in enumerate(errors) if code)
-        source = comm.rank if errors[comm.rank][0] else first
+        first_failed_rank = next(rank for rank, (code, _) in enumerate(errors) if code)
+        source = comm.rank if errors[comm.rank][0] else first_failed_rank
         text = errors[source][1]
-        is_own = errors.count(errors[source]) == 1 < comm.size and "rank" not in text
-        reason = f"rank {source}: {text}" if is_own else text
-        reports = errors.index(errors[source]) == comm.rank
-        return Agreement(errors[first][0], f"error: {reason}" if reports else "", reason)
+        needs_rank_prefix = errors.count(errors[source]) == 1 < comm.size and "rank" not in text
+        reason = f"rank {source}: {text}" if needs_rank_prefix else text
+        is_reporter = errors.index(errors[source]) == comm.rank
+        return Agreement(errors[first_failed_rank][0], f"error: {reason}" if is_reporter else "", reason)
     shapes = [(int(f), int(d)) for f, d in (text.split() for _, _, text in records)]
     message = disagreement([digest for _, digest, _ in records], shapes)
     return Agreement(2 * bool(message), f"error: {message}" if message and comm.rank == 0 else "", message)
 
 
 def gather_rounds(comm: MPI.Intracomm, rounds: Sequence[int] | None) -> list[list[int]]:
-    """Return every rank's ``rounds``, the first 256 of each; collective over ``comm``.
+    """Return the first 256 ``rounds``, or other non-negative integers, of every rank. The call is collective.
 
-    None says that this rank has left. The others then raise TransportError, as all do if a rank claims more numbers.
-    The first number travels with the count, so that a single one needs no second call.
+    ``rounds`` is None if this rank has left. The others then raise TransportError, as all do if a rank claims more than
+    256 numbers. The first number travels with the count, so that a single one needs no second call.
     """
     from mpi4py import MPI
 
@@ -89,10 +90,10 @@ def gather_rounds(comm: MPI.Intracomm, rounds: Sequence[int] | None) -> list[lis
         if error.Get_error_class() != MPI.ERR_TRUNCATE:
             raise
         raise TransportError(f"another rank sends a longer record than rank {comm.rank} expects. {_SAME}") from None
-    if left := [rank for rank, count in enumerate(counts) if count == _LEFT]:
+    if departed_ranks := [rank for rank, count in enumerate(counts) if count == _LEFT]:
         departure.seen.set()
         raise TransportError(
-            f"{name_ranks(left[:8])} left before round 0, by an exception or sys.exit. "
+            f"{name_ranks(departed_ranks[:8])} left before round 0, by an exception or sys.exit. "
             "A network begins with all its ranks."
         )
     for rank, count in enumerate(counts):
@@ -110,18 +111,18 @@ def gather_rounds(comm: MPI.Intracomm, rounds: Sequence[int] | None) -> list[lis
 def _gather(
     comm: MPI.Intracomm, digest: str, error: DmtlError | None, shape: tuple[int, int]
 ) -> list[tuple[int, str, str]]:
-    """Return (exit code, digest, error message or shape) of every rank."""
+    """Return the exit code, the digest and a text from every rank. The text is its error or its message shape."""
     from dmtl.runtime.mpi.shutdown import collective_setup  # This loads MPI.
 
-    # Plain bytes and no pickles: a rank with another version of dmtl must be able to read them.
+    # The record is plain bytes and no pickle, because a rank with another version of dmtl must be able to read them.
     message = text_for_others(error, comm.rank) if error else f"{shape[0]} {shape[1]}"
     text = message.encode(errors="replace")[: _RECORD - _DIGEST - 1]
-    mine = bytes([error.exit_code if error else 0]) + digest.encode().ljust(_DIGEST) + text
-    send = np.frombuffer(mine.ljust(_RECORD, b"\0"), dtype=np.uint8)
-    receive = np.empty((comm.size, _RECORD), dtype=np.uint8)
+    record = bytes([error.exit_code if error else 0]) + digest.encode().ljust(_DIGEST) + text
+    send_buffer = np.frombuffer(record.ljust(_RECORD, b"\0"), dtype=np.uint8)
+    receive_buffer = np.empty((comm.size, _RECORD), dtype=np.uint8)
     with collective_setup(comm):
-        comm.Allgather(send, receive)
-    rows = [row.tobytes() for row in receive]
+        comm.Allgather(send_buffer, receive_buffer)
+    rows = [row.tobytes() for row in receive_buffer]
     end = 1 + _DIGEST
     # A message that was cut may end inside a character.
     return [(row[0], row[1:end].decode().strip(), row[end:].rstrip(b"\0").decode(errors="replace")) for row in rows]

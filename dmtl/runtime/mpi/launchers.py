@@ -1,15 +1,15 @@
-"""What the environment says of the launcher of this process; MPI is not loaded for it.
+"""Detects the MPI launcher of this process from environment variables, without loading MPI.
 
 Theory of operation
 -------------------
-Most launchers name rank and size in a pair of variables. Others only say where MPI finds them: that is a hint, and
-``world.is_rank`` asks MPI. Where a job runs inside another one, as that of mpirun in a batch job, the variables of both
-are there, and the order of ``_LAUNCHERS`` decides.
+Most launchers name rank and size in a pair of variables. Others only set variables by which MPI finds rank and size:
+these are a hint, and ``world.is_rank`` asks MPI. Where a job runs inside another one, as that of mpirun in a batch job,
+the variables of both are there, and the order of ``_LAUNCHERS`` decides.
 
 A process that a rank starts inherits the variables and is no rank: if it started MPI, the launcher would take it for
-its parent, and end the job. It is known by the mark that ``world`` leaves in the environment, by an ancestor that has
-the same variables and has loaded mpi4py, or as a worker of ``multiprocessing``. A shell, a profiler or any other
-program around a rank has none of these.
+its parent, and end the job. Such a process is recognised by the mark that ``world`` leaves in the environment, by an
+ancestor that has the same variables and has loaded mpi4py, or as a worker of ``multiprocessing``. A shell, a profiler
+or any other program around a rank has none of these.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ _LAUNCHERS = (  # Each has a name, the variable of the rank, and that of the siz
     ("Slurm", "SLURM_PROCID", "SLURM_STEP_NUM_TASKS"),
 )
 _HINTS = ("PMI_FD", "PMI_PORT", "PMI_SIZE", "PMI_JOBID", "PMIX_NAMESPACE", "OMPI_COMM_WORLD_SIZE", "MPIRUN_RANK")
-"""variables of a launcher that names no rank in one of the above"""
+"""The variables that reveal a launcher which sets none of the rank variables in ``_LAUNCHERS``."""
 _SCHEDULERS = ("Slurm", "Flux")
-"""launchers that start every command of a job, and not only MPI's"""
+"""The launchers that start every command of a batch job, and not only MPI programs."""
 _PROGRAMS = ("hydra_pmi_proxy", "mpiexec", "mpirun", "orted", "orterun", "prte", "slurmstepd")
-"""beginnings of the names of programs whose children are ranks"""
+"""The prefixes of the names of programs whose child processes are ranks."""
 _MARK = "DMTL_RANK"
-"""variable with the process that has started MPI, and its job"""
+"""The environment variable that holds the ID of the process that has started MPI, and a digest of its job."""
 
 _LOCAL = (
     "OMPI_COMM_WORLD_LOCAL_RANK",
@@ -56,17 +56,17 @@ _LOCAL = (
 
 
 class Launch(NamedTuple):
-    """How this process was started, as far as the environment shows."""
+    """The launcher, rank and job size of this process, as far as the environment shows them."""
 
     name: str
-    """the launcher; empty where there is none"""
+    """The name of the launcher, or an empty string if there is none."""
     rank: int
     size: int
-    """0: only MPI knows"""
+    """The number of ranks, or 0 if only MPI knows it."""
 
     @property
     def parallel(self) -> bool:
-        """Whether this may be a job of MPI ranks; the single step of a batch script itself is none."""
+        """Whether this may be a job of MPI ranks. The single step of a batch script itself is not such a job."""
         return self.size != 1 or self.name not in ("", *_SCHEDULERS)
 
 
@@ -74,60 +74,62 @@ _NONE = Launch("", 0, 1)
 
 
 def launcher(environment: Mapping[str, str] = os.environ) -> Launch:
-    """Return the launcher that the environment shows; none for a child of a rank."""
+    """Return the launch that the environment shows. A child process of a rank counts as having no launcher."""
     launch = _read_launch(environment)
     return _NONE if launch.name and environment is os.environ and is_child() else launch
 
 
 def _read_launch(environment: Mapping[str, str]) -> Launch:
-    by_slurm = environment.get("PMIX_NAMESPACE", "").startswith("slurm.")
-    for name, rank, size in _LAUNCHERS:
-        number = environment.get(rank, "")
-        count = environment.get(size, "")
-        if number.isdecimal() and not (by_slurm and rank == "PMIX_RANK"):
-            if count.isdecimal():
-                return Launch(name, int(number), int(count))
+    is_slurm = environment.get("PMIX_NAMESPACE", "").startswith("slurm.")
+    for name, rank_variable, size_variable in _LAUNCHERS:
+        rank_text = environment.get(rank_variable, "")
+        size_text = environment.get(size_variable, "")
+        if rank_text.isdecimal() and not (is_slurm and rank_variable == "PMIX_RANK"):
+            if size_text.isdecimal():
+                return Launch(name, int(rank_text), int(size_text))
             if name not in _SCHEDULERS:
-                return Launch(name, int(number), 0)
+                return Launch(name, int(rank_text), 0)
     hint = next((name for name in _HINTS if environment.get(name)), "")
     return Launch(f"the launcher that sets {hint}", 0, 0) if hint else _NONE
 
 
 def local_rank(environment: Mapping[str, str] = os.environ) -> int:
-    """Return the number of this process among the ranks of its machine; its rank where the launcher does not set it."""
+    """Return the index of this process among the ranks of its machine, or its rank if the launcher sets no index."""
     number = next((environment[name] for name in _LOCAL if name in environment), "")
     return int(number) if number.isdecimal() else _read_launch(environment).rank
 
 
 def mark_rank() -> None:
-    """Let the processes that this one starts know that they are no ranks."""
+    """Mark this process as a rank in the environment, so that its child processes know that they are not ranks."""
     os.environ[_MARK] = f"{os.getpid()} {_job(os.environ)}"
 
 
 def is_child() -> bool:
     """Return whether a rank has started this process, with no launcher in between."""
-    process, _, job = os.environ.get(_MARK, "").partition(" ")
-    if process == str(os.getpid()):
+    marked_pid, _, marked_job = os.environ.get(_MARK, "").partition(" ")
+    if marked_pid == str(os.getpid()):
         return False
     if not _read_launch(os.environ).name:
         return False
-    workers = sys.modules.get("multiprocessing.process")
+    process_module = sys.modules.get("multiprocessing.process")
     # A worker that is still importing the script has no parent yet.
-    if workers and (workers.parent_process() or getattr(workers.current_process(), "_inheriting", False)):
+    if process_module and (
+        process_module.parent_process() or getattr(process_module.current_process(), "_inheriting", False)
+    ):
         return True
     ancestor = os.getpid()
-    mine = _job(os.environ)
+    current_job = _job(os.environ)
     while ancestor := parent_of(ancestor):
         variables = variables_of(ancestor)
         if Path(program_of(ancestor)).name.startswith(_PROGRAMS):
             # MPICH has no name for a job: one that a rank has started may have the same variables.
-            return job == mine and _MARK not in variables
-        if _job(variables) != mine:
+            return marked_job == current_job and _MARK not in variables
+        if _job(variables) != current_job:
             break
         with suppress(OSError):
             if b"/mpi4py/MPI." in Path(f"/proc/{ancestor}/maps").read_bytes():
                 return True
-    return job == mine
+    return marked_job == current_job
 
 
 def _job(variables: Mapping[str, str]) -> str:
@@ -137,22 +139,22 @@ def _job(variables: Mapping[str, str]) -> str:
 
 
 def program_of(pid: int) -> str:
-    """Return the file that a process runs; empty if that is secret."""
+    """Return the path of the executable that a process runs, or an empty string if it cannot be read."""
     with suppress(OSError):
         return os.readlink(f"/proc/{pid}/exe")
     return ""
 
 
 def parent_of(pid: int) -> int:
-    """Return the parent of a process; 0 if there is none."""
+    """Return the ID of a process's parent, or 0 if there is none."""
     with suppress(OSError):
-        # The name of the program comes first and may hold anything.
+        # The name of the program comes first and may contain any character.
         return int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[1])
     return 0
 
 
 def variables_of(pid: int) -> dict[str, str]:
-    """Return the environment that a process was started with; empty if it is secret or not there yet."""
+    """Return the environment that a process was started with. It is empty if it is unreadable or not set up yet."""
     with suppress(OSError):
         lines = os.fsdecode(Path(f"/proc/{pid}/environ").read_bytes()).split("\0")
         return dict(line.partition("=")[::2] for line in lines)

@@ -1,4 +1,4 @@
-"""MPI jobs that another process starts on this machine."""
+"""Builds the command and the environment with which a process starts an MPI job on this machine."""
 
 from __future__ import annotations
 
@@ -30,25 +30,25 @@ def command(ranks: int, arguments: Sequence[str]) -> list[str]:
 
 
 def environment() -> dict[str, str]:
-    """Return the environment of such a job: the ranks find the modules that this process finds."""
+    """Return the environment for a local MPI job, in which the ranks can import the same modules as this process."""
     paths = os.pathsep.join(path for path in sys.path if path)
     return {**os.environ, **(_ROOT if os.getuid() == 0 else {}), "PYTHONPATH": paths}
 
 
 def share_cores(ranks: int) -> dict[str, str]:
-    """Return the variable that keeps each of so many ranks from starting a thread for every core."""
-    chosen = os.environ.get("OMP_NUM_THREADS") or os.environ.get("DMTL_THREADS")
-    return {"OMP_NUM_THREADS": chosen or str(max(1, count_cores() // ranks))}
+    """Return the environment variable that divides the cores among ``ranks`` ranks, unless the user has set threads."""
+    user_threads = os.environ.get("OMP_NUM_THREADS") or os.environ.get("DMTL_THREADS")
+    return {"OMP_NUM_THREADS": user_threads or str(max(1, count_cores() // ranks))}
 
 
 @cache
 def _flags(program: str) -> tuple[str, ...]:
-    """Return what Open MPI needs for more ranks than cores, and to outlive a rank."""
+    """Return the flags that Open MPI needs to run more ranks than cores and to survive the death of a rank."""
     version = subprocess.run([program, "--version"], capture_output=True, text=True, timeout=60, check=False).stdout
     if "Open MPI" not in version:
         return ()
-    about = Path(program).with_name("ompi_info")
-    if not about.exists():
+    info_program = Path(program).with_name("ompi_info")
+    if not info_program.exists():
         return ("--oversubscribe",)
-    known = subprocess.run([about], capture_output=True, text=True, timeout=60, check=False).stdout
-    return ("--oversubscribe", *(("--with-ft", "ulfm") if "FT MPI support: yes" in known else ()))
+    build_info = subprocess.run([info_program], capture_output=True, text=True, timeout=60, check=False).stdout
+    return ("--oversubscribe", *(("--with-ft", "ulfm") if "FT MPI support: yes" in build_info else ()))

@@ -1,4 +1,4 @@
-"""An MPI process whose rounds are the exchanges of a user's own loop."""
+"""The backend of an MPI process whose rounds are the exchanges in a user's own training loop."""
 
 from __future__ import annotations
 
@@ -20,17 +20,21 @@ __all__ = ["LoopBackend"]
 
 
 class LoopBackend(MpiBackend):
-    """Synchronous ranks have a ``wire`` in place of an exchange of messages that all have one length."""
+    """The MPI backend for a user's own loop.
+
+    Synchronous ranks use a ``wire``, which carries messages of any length, instead of an exchange of fixed-size
+    messages.
+    """
 
     wire: MpiWire
 
     def open(self, plan: Plan) -> None:
-        """Take the plan; no rank can return to a loop."""
+        """Adopt the plan. No rank can rejoin a user's loop."""
         super().open(plan)
         self.admits = False
 
     def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
-        """Open the notices and the wire; collective."""
+        """Open the channel for status notices, and return the wire or an asynchronous exchange. The call is collective."""
         from dmtl.runtime.mpi.notices import Notices
         from dmtl.runtime.mpi.shutdown import collective_setup
         from dmtl.runtime.mpi.wire import MpiWire
@@ -46,24 +50,26 @@ class LoopBackend(MpiBackend):
         return self.wire
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
-        """Connect, and let the wire play through the exchanges that pace, trace and time it."""
+        """Connect, and route the wire's rounds through the wrappers that pace, trace and time them."""
         super().connect(run, states, stack)
         if not self.plan.config.asynchronous:
             self.wire.outer = self.exchange
 
     def leave(self, states: States) -> None:
-        """Take leave after all turns on the wire, which are what neighbours count."""
+        """Leave the run. A synchronous rank reports the number of rounds on the wire, because neighbours count those."""
         super().leave(states if self.plan.config.asynchronous else self._now())
 
     def _now(self) -> States:
+        """Return the initial state with its round set to that of the wire, as a list of one state."""
         return [self._start._replace(view=self._start.view._replace(round=self.wire.round))]
 
     def _look(self) -> None:
+        """Process notices during a wait on the wire, and give up ranks that have finished without this rank."""
         from dmtl.runtime.mpi.notices import Status
 
         (self.stop.state,) = self._now()
         self._poll()
-        # No neighbour ends a later turn than this one with this rank's messages, so such a one receives none.
+        # A neighbour that has finished in a later round did so without this rank's messages, so it receives none.
         for rank, notice in self.notices.heard.items():
             if notice.status >= Status.FINISHED and notice.round > self.wire.round + 1:
                 self.wire.give_up(rank, "has ended without this rank's messages")

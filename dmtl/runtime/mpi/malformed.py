@@ -1,9 +1,9 @@
 """The exchange of an attacker that violates the protocol, between synchronous MPI ranks.
 
 Where its attack sends silence to a target, something malformed is transmitted instead: too much, too little, too often,
-of another type, or nothing at all; or the silence itself, and malformed messages besides the models. All other messages
-are sent in the ordinary way, so that the attacker can be honest at first. In the simulator such a rank is silent, and
-the models of honest ranks are the same there.
+of another type, or nothing at all; or the silence itself, together with malformed messages on the side channels. All
+other messages are sent in the ordinary way, so that the attacker can be honest at first. In the simulator such a rank
+is silent, and the models of honest ranks are the same there.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from dmtl.runtime.mpi.requests import Connections, batch_of
 __all__ = ["MalformedExchange", "protocol_attack"]
 
 MOST_SENDS = 64
-"""Malformed messages that may be in flight at a time."""
+"""The maximum number of malformed messages in flight at a time."""
 MOST_ASIDE = 500
-"""The same besides the models, where nobody waits for them."""
+"""The maximum number of malformed messages in flight on the side channels, where no rank waits for them."""
 LONGEST = 1.0
-"""Seconds after which a target that receives no message gets no more."""
+"""The seconds after which no more is sent to a target that does not receive its messages."""
 
 
 def protocol_attack(node: Node) -> ProtocolAttack | None:
@@ -47,29 +47,29 @@ class MalformedExchange(NeighbourExchange):
         self._attack = attack
         self._batch = batch_of()
         self._in_flight: list[tuple[MPI.Request, NDArray[Any]]] = []
-        """malformed messages, and the memory that they are sent from"""
+        """The request of each malformed message in flight, with the buffer from which it is sent."""
 
     def send(self, outbox: Outbox) -> None:
         """Send ordinary messages where there are any, and malformed ones in place of silence."""
         connections = self.connections
         self.mailbox.post(outbox)  # An attack always gives a message per target.
         self.mailbox.clear()
-        sources, active = self._active(connections.round)
-        silent = [self._view.targets[index] for index in silent_rows(self.mailbox.edges)]
+        sources, active_targets = self._active(connections.round)
+        silent_targets = [self._view.targets[index] for index in silent_rows(self.mailbox.edges)]
         if self._attack.aside:
-            if silent:
+            if silent_targets:
                 self._send_aside()
-            silent = []
-        victims = [target for target in silent if target in active and target not in self.lost]
+            silent_targets = []
+        victims = [target for target in silent_targets if target in active_targets and target not in self.lost]
         if self._attack.breaks_off:
             for target in victims:  # It is not reported as a loss, because the attacker wants it.
                 self.lost[target] = LostEdge(connections.round, "is no longer received from")
-        self._batch = connections.start(sources, [target for target in active if target not in victims], True)
+        self._batch = connections.start(sources, [target for target in active_targets if target not in victims], True)
         for target in victims:
             self._send_malformed(target)
 
     def receive(self) -> Inbox:
-        """Wait for the neighbours that it still receives from."""
+        """Wait for the messages of the neighbours that this rank still receives from."""
         connections = self.connections
         connections.wait(self._batch)
         connections.round += 1
@@ -83,32 +83,32 @@ class MalformedExchange(NeighbourExchange):
 
     def _send_malformed(self, target: int) -> None:
         tag = self.connections.requests.skip(target)
-        # A copy, because the mailbox is written in the next round and this may be in flight for longer.
+        # The message is copied, because it may still be in flight when the next round writes the mailbox.
         message = self.mailbox.edges[self._view.targets.index(target)].copy()
         for number, buffer in enumerate(self._attack.transmit(message)):
             if len(self._in_flight) >= MOST_SENDS and not self._flush(LONGEST):
                 return
-            # Tags alternate as those of an honest rank do, so that the tag alone does not betray it.
+            # Tags alternate as those of an honest rank do, so that the tag alone does not reveal the attacker.
             request = self.connections.send_raw(buffer, target, (tag + number) & 1)
             self._in_flight.append((request, buffer))
 
     def _send_aside(self) -> None:
-        """Send to every rank on all communicators but that of the models."""
+        """Send malformed messages to every other rank, on all communicators except that of the models."""
         self._flush(0.0)
-        others = [rank for rank in range(side_channels[0].size) if rank != self._view.rank]
+        other_ranks = [rank for rank in range(side_channels[0].size) if rank != self._view.rank]
         for buffer in self._attack.transmit(self.mailbox.sent):
-            for comm, rank in product(side_channels, others):
+            for comm, rank in product(side_channels, other_ranks):
                 if len(self._in_flight) < MOST_ASIDE:
                     with suppress(MPI.Exception):  # That rank is dead.
                         self._in_flight.append((comm.Isend(buffer, rank), buffer))
 
     def _flush(self, seconds: float) -> bool:
-        """Wait for at most so many seconds; return whether no malformed message is in flight."""
-        end = monotonic() + seconds
+        """Wait up to ``seconds`` for the malformed messages to be sent, and return whether none remains in flight."""
+        deadline = monotonic() + seconds
         while self._in_flight:
             with suppress(MPI.Exception):  # A target is dead.
                 MPI.Request.Testsome([request for request, _ in self._in_flight])
             self._in_flight = [(request, buffer) for request, buffer in self._in_flight if request]
-            if monotonic() >= end:
+            if monotonic() >= deadline:
                 break
         return not self._in_flight

@@ -1,4 +1,4 @@
-"""What the synchronous exchanges of an MPI rank have in common: its edges, over MPI and over TCP."""
+"""The base class of the synchronous exchanges of an MPI rank, which manages its edges over MPI and over TCP."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ __all__ = ["NeighbourExchange"]
 
 
 class NeighbourExchange(Exchange):
-    """What the synchronous exchanges have in common."""
+    """The base class of the synchronous MPI exchanges. It handles lost neighbours and TCP edges."""
 
     def __init__(self, connections: Connections, mailbox: Mailbox, node: Node) -> None:
         self.connections = connections
@@ -27,7 +27,7 @@ class NeighbourExchange(Exchange):
         self.connections.give_up(rank, why)
 
     def drain(self) -> None:
-        """Discard what lost neighbours still send."""
+        """Discard the messages that lost neighbours still send."""
         self.connections.discard_from_lost()
 
     def leave(self) -> None:
@@ -40,16 +40,19 @@ class NeighbourExchange(Exchange):
         self.connections.close()
 
     def _send_over_tcp(self, per_edge: bool) -> None:
-        """Send this round's messages to neighbours that have come back, or joined."""
+        """Send this round's messages to the neighbours that have returned or joined over TCP."""
         connections = self.connections
         if connections.tcp:
             connections.tcp.send(self._active(connections.round)[1], connections.round, per_edge)
 
-    def _complete(self, per_edge: bool, late: Container[int] = ()) -> None:
-        """Close a round: silence lost neighbours, receive from those that have come back, and take in others."""
+    def _complete(self, per_edge: bool, lagging_sources: Container[int] = ()) -> None:
+        """Mark the messages of lost neighbours as missing, receive over TCP, and admit returning neighbours.
+
+        From the ranks in ``lagging_sources``, the message of the previous round is received.
+        """
         connections = self.connections
         connections.check()
         if connections.tcp and self.lost:
             round = connections.round
-            connections.tcp.receive(self._active(round - 1)[0], round - 1, late)
+            connections.tcp.receive(self._active(round - 1)[0], round - 1, lagging_sources)
             connections.tcp.admit(self.lost, round, per_edge)

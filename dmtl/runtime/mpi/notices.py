@@ -1,23 +1,25 @@
-"""What a rank tells others of itself: that it runs, that a signal stops it, or that it has finished.
+"""Status notices by which a rank informs others that it runs, stops after a signal, has finished or has failed.
 
 Theory of operation
 -------------------
 A notice is one message of ``SIZE`` bytes on a communicator of its own, and holds the whole state of its sender. So only
-the last one of each rank counts, and none is needed twice. Nothing is sent while no rank has anything to say.
+the last one of each rank counts, and none is needed twice. Nothing is sent while all ranks simply run.
 
-* ``say`` changes this rank's state and tells all or some ranks. Whoever hears that another one stops or has finished
-  answers with its own state, unless that is known there already. A rank that runs always answers, and after a signal
-  ``GRACE`` seconds later, because it may get the same signal. "I run" is never answered.
-* ``wait`` repeats this rank's state until all others have said what is needed, or are dead. Each answer shows that
+* ``say`` changes this rank's state and sends it to all or some ranks. A rank that learns that another one stops or has
+  finished answers with its own state, unless it has already sent that state there. A rank that runs always answers, and
+  after a signal ``GRACE`` seconds later, because it may get the same signal. A notice with the status ``RUNS`` is never
+  answered.
+* ``wait`` repeats this rank's state until all others have sent the required status, or are dead. Each answer shows that
   a rank is alive. One that has been quiet for ``patience`` seconds is not waited for, and the whole wait ends after
   ``longest`` seconds, for a Byzantine rank may answer for ever.
 
-Everything that arrives is matched before it is received, into as much room as it needs, and bounded in number
-(``Discard``). What is no notice is dropped. Nothing is collective but ``meet``, which has no buffer: a Byzantine rank
-could call a collective operation with more data than the others expect, and MPI might write that over their memory.
+Everything that arrives is matched before it is received, into a buffer of its full size, and bounded in number
+(``Discard``). Messages that are not notices are dropped. Nothing is collective but ``meet``, which has no buffer: a
+Byzantine rank could call a collective operation with more data than the others expect, and MPI might write that over
+their memory.
 
-Notices are sent in synchronous mode, so their sender knows whether they have been taken. MPI may refuse to deliver what
-a process has sent before its end.
+Notices are sent in synchronous mode, so their sender knows whether they have been received. MPI may refuse to deliver
+the messages of a process that has ended since.
 """
 
 from __future__ import annotations
@@ -39,37 +41,37 @@ from dmtl.runtime.mpi.requests import Discard, has_ended
 __all__ = ["SIZE", "Notice", "Notices", "Status", "side_channels"]
 
 side_channels: list[MPI.Intracomm] = []
-"""Where this rank listens for notices; an attack sends other things there."""
+"""The communicators that this rank polls besides that of the models. A protocol attack sends malformed data on them."""
 
 SIZE = 8
-"""Bytes of a notice."""
+"""The size of a notice in bytes."""
 GRACE = 1.0
-"""Seconds from a question until a rank answers that it runs."""
+"""The seconds that a running rank waits before it answers a notice that another rank stops."""
 MOST = 1000
-"""Messages of a rank that are no flood: an honest one repeats itself a few times in each patience, once it stops."""
+"""More messages than this from one rank are a flood. An honest rank that stops sends a few per patience period."""
 PAUSE = 1e-3
-"""Seconds between two looks during a wait."""
+"""The seconds between two polls during a wait."""
 
 
 class Status(IntEnum):
-    """What a rank is doing."""
+    """The status of a rank, as sent in its notices."""
 
     RUNS = 0
     STOPS = 1
     """a signal stops it"""
     FINISHED = 2
     FINISHED_WITH_LOSS = 3
-    """it has given up an edge or a neighbour's last notice, so MPI cannot free everything"""
+    """The rank has given up an edge or the wait for a neighbour's last notice, so MPI cannot free everything."""
     FAILED = 4
-    """it has left by an exception, inside a round"""
+    """The rank has left by an exception, inside a round."""
 
 
 class Notice(NamedTuple):
-    """The state of a rank."""
+    """The status of a rank, with its round and the signal that stops it, if any."""
 
     status: Status
     round: int = 0
-    """before which it can stop, or has"""
+    """The round before which the rank can stop, or has stopped."""
     signal: int = 0
 
     def encode(self) -> bytes:
@@ -78,17 +80,17 @@ class Notice(NamedTuple):
 
     @classmethod
     def decode(cls, content: bytes) -> Notice | None:
-        """Return the notice in the bytes received, None if there is none."""
+        """Return the notice that ``content`` encodes, or None if it is not a valid notice."""
         if len(content) != SIZE or content[0] not in list(Status):
             return None
         return cls(Status(content[0]), int.from_bytes(content[2:], "little"), content[1])
 
 
 class Notices:
-    """The notices of one rank, and what it has heard from the others."""
+    """Sends the status notices of one rank, and keeps the latest notice from each other rank."""
 
     def __init__(self, comm: MPI.Intracomm) -> None:
-        """Collective over ``comm``, which is duplicated; what arrives on ``comm`` itself is discarded from now on."""
+        """Duplicate ``comm``, which is collective. Messages that arrive on ``comm`` itself are discarded from now on."""
         self._comm = comm.Dup()
         self._discard = Discard(self._comm)
         self._discard_strays = Discard(comm)
@@ -97,48 +99,50 @@ class Notices:
         self.others = frozenset(range(comm.size)) - {comm.rank}
         self.mine = Notice(Status.RUNS)
         self.heard: dict[int, Notice] = {}
-        """rank -> its last notice"""
+        """The latest notice from each other rank."""
         self.flooding: set[int] = set()
-        """ranks that have sent more than ``MOST`` messages"""
+        """The ranks that have sent more than ``MOST`` messages."""
         self._received = Counter[int]()
         self._last_sent: dict[int, Notice] = {}
         self._questions: dict[int, float] = {}
-        """rank -> when to answer it"""
+        """The time at which to answer each rank that awaits an answer."""
         self._last: dict[int, MPI.Request] = {}
-        """rank -> the newest notice to it"""
+        """The request of the newest notice to each rank."""
         self._open: list[MPI.Request] = []
-        """requests whose memory MPI may still read"""
+        """The requests whose memory MPI may still read."""
         self._barrier: MPI.Request | None = None
         self._met_at = inf
 
     def say(self, notice: Notice, ranks: Iterable[int]) -> None:
-        """Change this rank's state and tell ``ranks``."""
+        """Set this rank's notice, and send it to ``ranks``."""
         self.mine = notice
         self._tell(ranks)
 
     def read(self) -> set[int]:
-        """Receive what has arrived, answer it, and return who has sent something; returns at once."""
-        speakers = set[int]()
+        """Receive and answer the notices that have arrived, without blocking, and return the ranks that sent them."""
+        senders = set[int]()
         if _has_messages(self._comm):
             for rank in self.others:
                 count, content = self._discard(rank)
                 self._count(rank, count)
                 if notice := Notice.decode(content) if count else None:
                     self.heard[rank] = notice
-                    speakers.add(rank)
-                    if notice.status:  # It waits until a signal may have come here too.
+                    senders.add(rank)
+                    if notice.status:  # After a stop, the answer waits in case the signal comes here too.
                         self._questions[rank] = monotonic() + GRACE * (notice.status == Status.STOPS)
         if _has_messages(self._strays):
             for rank in self.others:
                 self._count(rank, self._discard_strays(rank)[0])
         if self._questions:
             now = monotonic()
-            known = self._last_sent if self.mine.status else {}
-            due = [rank for rank, when in self._questions.items() if self.mine.status or when <= now]
-            for rank in due:
+            sent_notices = self._last_sent if self.mine.status else {}
+            due_ranks = [
+                rank for rank, answer_time in self._questions.items() if self.mine.status or answer_time <= now
+            ]
+            for rank in due_ranks:
                 del self._questions[rank]
-            self._tell([rank for rank in due if known.get(rank) != self.mine])
-        return speakers
+            self._tell([rank for rank in due_ranks if sent_notices.get(rank) != self.mine])
+        return senders
 
     def wait(
         self,
@@ -148,68 +152,74 @@ class Notices:
         longest: float = inf,
         progress: Callable[[], None] | None = None,
     ) -> set[int]:
-        """Wait until each of these ranks ``has_agreed`` and knows this rank's state, or is dead; return the others.
+        """Wait until each of ``ranks`` has agreed and has received this rank's notice, or is dead.
 
-        ``has_agreed`` is called with a rank that has said something; ``progress`` again and again.
+        Returns the ranks that are still pending when the wait ends. It ends early once all of them have been silent for
+        ``patience`` seconds, or after ``longest`` seconds. ``has_agreed`` is called only with ranks that have sent a
+        notice, and ``progress`` is called repeatedly.
         """
-        since = asked = read_waiting_clock()
-        alive = dict.fromkeys(ranks, since)
-        agreed_since: dict[int, float] = {}
-        self._tell([rank for rank in alive if self._last_sent.get(rank) != self.mine])
+        start_time = last_send_time = read_waiting_clock()
+        last_seen_times = dict.fromkeys(ranks, start_time)
+        agreement_times: dict[int, float] = {}
+        self._tell([rank for rank in last_seen_times if self._last_sent.get(rank) != self.mine])
         while True:
             now = read_waiting_clock()
-            alive.update(dict.fromkeys(self.read() & alive.keys(), now))
-            dead = failed_ranks(self._comm) if fault_tolerant() else ()
-            agreeing = [rank for rank in alive if rank in self.heard and has_agreed(rank)]
-            agreed_since = {rank: agreed_since.get(rank, now) for rank in agreeing}
-            # That it has taken the notice may remain unknown, if it has left since.
-            over = {rank for rank, when in agreed_since.items() if self._is_taken(rank) or now - when > GRACE}
-            waiting = [rank for rank in alive if rank not in over and rank not in dead]
-            # Ranks that have met answer no more, and a Byzantine rank may have told this one alone to ask them.
-            if not waiting or now - since > longest or now - self._test_meeting() > GRACE:
-                return set(waiting)
-            if all(now - alive[rank] > patience for rank in waiting):
-                return set(waiting)
-            if now - asked > patience / 4:
-                asked = now
-                self._tell(waiting)
+            last_seen_times.update(dict.fromkeys(self.read() & last_seen_times.keys(), now))
+            dead_ranks = failed_ranks(self._comm) if fault_tolerant() else ()
+            agreeing_ranks = [rank for rank in last_seen_times if rank in self.heard and has_agreed(rank)]
+            agreement_times = {rank: agreement_times.get(rank, now) for rank in agreeing_ranks}
+            # If a rank has left since, it may remain unknown whether it has received the notice.
+            settled_ranks = {
+                rank
+                for rank, agreement_time in agreement_times.items()
+                if self._is_taken(rank) or now - agreement_time > GRACE
+            }
+            pending_ranks = [rank for rank in last_seen_times if rank not in settled_ranks and rank not in dead_ranks]
+            # Ranks past the barrier no longer answer, and a Byzantine rank may have made only this one ask them.
+            if not pending_ranks or now - start_time > longest or now - self._test_meeting() > GRACE:
+                return set(pending_ranks)
+            if all(now - last_seen_times[rank] > patience for rank in pending_ranks):
+                return set(pending_ranks)
+            if now - last_send_time > patience / 4:
+                last_send_time = now
+                self._tell(pending_ranks)
             if progress:
                 progress()
-            sleep(PAUSE if now - since > PAUSE else 0.0)  # The others may still need this core.
+            sleep(PAUSE if now - start_time > PAUSE else 0.0)  # The others may still need this core.
 
-    def meet(self, longest: float, progress: Callable[[], None], until: Callable[[], bool] = lambda: False) -> bool:
-        """Take what others still send until all have come here, for ``longest`` seconds; return whether they have.
+    def meet(self, timeout: float, progress: Callable[[], None], until: Callable[[], bool] = lambda: False) -> bool:
+        """Wait up to ``timeout`` seconds at a barrier while receiving messages, and return whether all ranks arrived.
 
-        A rank may have said that it has finished and go on sending, and MPICH cannot finalise with such a backlog.
-        The wait also ends when ``until`` is true, and a later call takes it up again.
+        A rank may have announced that it has finished and go on sending, and MPICH cannot finalise with such a backlog.
+        The wait also ends when ``until`` is true, and a later call resumes it.
         """
-        since = read_waiting_clock()
+        start_time = read_waiting_clock()
         if self._barrier is None:
             self._barrier = self._comm.Ibarrier()
         while self._test_meeting() == inf:
             self.read()
-            if until() or read_waiting_clock() - since > longest:
+            if until() or read_waiting_clock() - start_time > timeout:
                 return False
             progress()
             sleep(PAUSE)
         return True
 
     def _test_meeting(self) -> float:
-        """Return when all ranks were first known to have called ``meet``; infinity if they are not."""
+        """Test the barrier, and return the time at which it was first seen complete, or infinity if it is not."""
         if self._met_at == inf and self._barrier is not None and has_ended(self._barrier):
             self._met_at = read_waiting_clock()
         return self._met_at
 
     def has_heard_of_loss(self) -> bool:
-        """Return whether any rank, this one included, has said that it has lost a neighbour or has failed."""
+        """Return whether any rank, this one included, has reported that it has lost a neighbour or has failed."""
         return any(notice.status > Status.FINISHED for notice in (self.mine, *self.heard.values()))
 
     def dead(self) -> set[int]:
-        """Return the ranks that have ended without a word."""
+        """Return the ranks that have died without a notice that they stop, have finished or have failed."""
         return {rank for rank in failed_ranks(self._comm) if rank not in self.heard or not self.heard[rank].status}
 
     def close(self) -> None:
-        """Free the communicator; collective, so all ranks must be alive."""
+        """Free the communicator. The call is collective, so all ranks must be alive."""
         side_channels.remove(self._comm)  # Once it is freed, it equals no other.
         side_channels.remove(self._strays)
         self._comm.Free()
@@ -228,7 +238,7 @@ class Notices:
             self.flooding.add(rank)
 
     def _is_taken(self, rank: int) -> bool:
-        """Return whether a rank has received the newest notice to it."""
+        """Return whether a rank has received the newest notice that was sent to it."""
         return rank not in self._last or has_ended(self._last[rank])
 
 
@@ -238,5 +248,5 @@ def _has_messages(comm: MPI.Intracomm) -> bool:
         return comm.Iprobe()
     except MPI.Exception:  # One of the ranks is dead.
         with suppress(MPI.Exception):
-            comm.Ack_failed()  # Otherwise every look would fail.
+            comm.Ack_failed()  # Otherwise every later probe would fail.
         return True

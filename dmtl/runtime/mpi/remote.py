@@ -3,11 +3,11 @@
 Theory of operation
 -------------------
 At most one message is in flight per edge. It is sent in synchronous mode, so its request completes only when the
-receiver has begun to take it; only then does the next one leave, with the newest content of that moment. Therefore a
+receiver has begun to receive it; only then does the next one leave, with the newest content of that moment. Therefore a
 slow receiver costs its sender neither memory nor time, and messages that were overtaken are never transmitted.
 
-No method waits and none raises. Every one may be called in any round, and a call does whatever is possible now:
-``Outgoing.progress`` and ``Incoming.read`` are what passes messages on.
+No method blocks or raises. Each method may be called in any round, and a call does whatever is possible now:
+``Outgoing.progress`` and ``Incoming.read`` move the messages.
 
 A neighbour with two messages in flight, or one of another size, violates the protocol, and its edge is given up.
 
@@ -29,25 +29,26 @@ from dmtl.runtime.mpi.framing import Frame
 __all__ = ["Incoming", "Outgoing"]
 
 MOST_READS = 4
-"""Messages of one neighbour that are received in one round; without a limit it could keep this rank busy for ever."""
+"""The maximum number of messages read from one neighbour per round, so that it cannot keep this rank busy for ever."""
 
 
 class Outgoing:
-    """This rank's end of an edge to a rank of another machine."""
+    """The sending end of an asynchronous edge to a rank on another machine."""
 
     def __init__(self, comm: MPI.Intracomm, target: int, shape: tuple[int, int], dtype: DTypeLike) -> None:
         self._frame = Frame(shape, dtype)
         self._frame.payload[-1, -1] = silence(dtype)  # ``finish`` repeats this if nothing was ever sent.
         self._newest: Mat = self._frame.payload
-        # A standard send may complete as soon as MPI has buffered the message, and tells nothing of the receiver.
+        # A standard send may complete as soon as MPI has buffered the message, which reveals nothing about the
+        # receiver.
         self._request = cast(MPI.Prequest, comm.Ssend_init(self._frame.buffer, target))
         self._count = self._sent = 0
         self._finished = False
         self.done = False
-        """whether the last message has been received, or never will be"""
+        """Whether the last message has been received, or never will be."""
 
     def send(self, message: Mat) -> None:
-        """Send ``message`` (f, d) as soon as possible; it must stay where it is until the next call."""
+        """Send ``message`` (f, d) as soon as possible. The array must remain valid until the next call."""
         self._newest = message
         self._count += 1
         self.progress()
@@ -59,13 +60,16 @@ class Outgoing:
         self.progress()
 
     def progress(self) -> bool:
-        """Send the newest message if the one before has been received; return whether it has."""
+        """Send the newest message if the previous one has been received.
+
+        Returns False if a message is still in flight or if the edge was already done, and otherwise True.
+        """
         try:
             if self.done or not self._request.Test():
                 return False
             if self._sent < self._count:
                 self._sent = self._count
-                # A copy, so that the caller may change its message while this one is in flight.
+                # The message is copied, so that the caller may change its message while this one is in flight.
                 self._frame.payload[...] = self._newest
                 self._frame.seal(self._count, self._finished)
                 self._request.Start()
@@ -81,7 +85,7 @@ class Outgoing:
 
 
 class Incoming:
-    """This rank's end of an edge from a rank of another machine, a ``Source``."""
+    """The receiving end of an asynchronous edge from a rank on another machine. It implements ``Source``."""
 
     def __init__(self, comm: MPI.Intracomm, source: int, shape: tuple[int, int], dtype: DTypeLike) -> None:
         self._comm = comm
@@ -90,13 +94,13 @@ class Incoming:
         self._seen = 0
         self._violation = ""
         self._request: MPI.Request | None = None
-        """of a message that is being received"""
+        """The request of the message that is being received, if any."""
         self.finished = False
-        """whether the message that was read last was its sender's last"""
+        """Whether the message that was read last was its sender's last."""
 
     def read(self, out: Mat) -> bool:
-        """Copy the newest message to ``out`` (f, d); return False, and leave ``out`` as it is, if there is none."""
-        new = False
+        """Copy the newest message to ``out`` (f, d) and return True. Without a new message, only return False."""
+        has_new_message = False
         for _ in range(MOST_READS):
             if not self._poll_frame():
                 break
@@ -104,16 +108,16 @@ class Incoming:
             if count > self._seen:  # A frame with a wrong checksum has the count 0.
                 self._seen = count
                 self.finished = self._frame.last
-                new = True
+                has_new_message = True
                 out[...] = self._frame.payload
-        return new
+        return has_new_message
 
     def failure(self) -> str:
-        """Return why no message will come any more; empty while one may."""
+        """Return the reason why no more messages will arrive, or an empty string while the edge works."""
         return self._violation or (DIED if self._source in failed_ranks(self._comm) else "")
 
     def _poll_frame(self) -> bool:
-        """Return whether a message is in the frame; if not, begin to receive the next one."""
+        """Advance the receipt of the next message, and return whether the frame now holds a complete one."""
         if self.finished or self._violation:
             return False
         try:
@@ -128,7 +132,7 @@ class Incoming:
         return True
 
     def _begin(self) -> MPI.Request | None:
-        """Begin to receive the next message if it looks like an honest sender's."""
+        """Start to receive the next message and return its request, or None if none has come or it is malformed."""
         status = MPI.Status()
         message = self._comm.Improbe(self._source, MPI.ANY_TAG, status)
         if message is None:
