@@ -77,5 +77,5 @@ def encrypted_length(length: int) -> int:
 
 
 def _record_starts(length: int) -> range:
-    """Return the offsets of a payload's records. An empty payload has one record, which authenticates the frame's kind."""
+    """Return the offsets of a payload's records. An empty payload has one record, to authenticate the frame's kind."""
     return range(0, max(length, 1), RECORD_BYTES)

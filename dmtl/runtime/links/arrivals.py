@@ -101,7 +101,7 @@ class Reached:
             self.connection.sendall(offer + _mac(self._secret, "proof", offer))
 
     def answer(self) -> int | None:
-        """Return the round in the neighbour's answer, or None if that has not arrived. Raise OSError if it never will."""
+        """Return the round in the neighbour's answer, or None before it arrives. Raise OSError if it never will."""
         if not (record := self._records.read(_ANSWER.size + _MAC)):
             return None
         if not hmac.compare_digest(record[-_MAC:], _mac(self._secret, "welcome", record[:-_MAC])):

@@ -40,7 +40,7 @@ class TracedExchange(ExchangeWrapper):
     """An exchange that logs every message before it is sent, and the beginning and end of the loop."""
 
     def __init__(self, exchange: Exchange, view: View, size: int | None, write: Write) -> None:
-        """``size`` is the length of one message in bytes, or None for the messages of a ``Group``, whose lengths vary."""
+        """``size`` is the length of one message in bytes, or None for a ``Group``, whose messages vary in length."""
         super().__init__(exchange)
         self._view = view
         self._size = size

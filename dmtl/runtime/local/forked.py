@@ -196,9 +196,8 @@ class Fork:
         # This equals ``Group.message_shape``.
         size = measure_frame(int(counts.max(initial=0)) * prod(shape) * dtype.itemsize, dtype)[1] if prod(shape) else 0
         element_count = len(pairs) * 2 * size
-        memory = mmap(
-            -1, max(1, element_count * dtype.itemsize)
-        )  # Linux allows too few mappings for one for each pair.
+        # All pairs share one mapping, because Linux limits the number of mappings.
+        memory = mmap(-1, max(1, element_count * dtype.itemsize))
         buffers = np.frombuffer(memory, dtype, element_count).reshape(len(pairs), 2, 1, size)
         self.rooms: dict[tuple[int, int], Block] = {
             (source, target): buffer for (source, target), buffer in zip(pairs.tolist(), buffers, strict=True)

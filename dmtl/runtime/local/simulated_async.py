@@ -31,7 +31,7 @@ class Timing(Protocol):
     """The durations of rounds and messages in seconds of virtual time. Both methods must be pure functions."""
 
     def cost(self, rank: int, round: int) -> float:
-        """Return the non-negative duration of a rank's round, at whose end it sends, or infinity if the rank has died."""
+        """Return the duration (at least 0) of a rank's round, at whose end it sends, or infinity if it has died."""
 
     def delay(self, round: int, source: int, target: int) -> float:
         """Return the non-negative delay of the message of ``source``'s own ``round``, or infinity if it is lost."""

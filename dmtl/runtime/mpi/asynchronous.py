@@ -94,7 +94,7 @@ def connect_async(
         endpoints = _endpoints(private_comm, node, network) if f * d else Endpoints()
     revocable(private_comm)
     sources = endpoints.sources
-    if delay and sources:  # A method without messages has none.
+    if delay and sources:  # A method without messages has no sources.
         sources = tuple(
             DelayedSource(source, partial(delay, rank)) for rank, source in zip(node.view.sources, sources, strict=True)
         )
@@ -162,7 +162,7 @@ class AsynchronousExchange(Exchange):
         self.mailbox = node.mailbox()
         self.mailbox.clear()
         self.round = 0
-        """this rank's own rounds"""
+        """The number of rounds that this rank has completed."""
         self.lost: dict[int, LostEdge] = {}
         """The neighbours that were given up, each with the round in which this rank noticed the loss."""
         self._comm = comm
@@ -219,7 +219,7 @@ class AsynchronousExchange(Exchange):
                 self._give_up(rank, FLOODS)
 
     def leave(self) -> None:
-        """Mark this rank's newest message as the last, and wait until all neighbours have finished. Nothing is freed."""
+        """Mark the newest message as the last, and wait until all neighbours have finished. Nothing is freed."""
         if self._left:
             return
         self._left = True

@@ -75,7 +75,8 @@ SOON = 0.1
 class MpiBackend(Connected):
     """The backend of one process in an MPI job.
 
-    Modules that load MPI are imported where they are used, because ``world`` must be the first to load it.
+    Modules that load MPI are imported where they are used, because the module ``mpi.world`` must be the first to load
+    it.
     """
 
     command = "mpirun -n {size} dmtl run"
@@ -132,7 +133,10 @@ class MpiBackend(Connected):
             raise AgreedError(text.removeprefix("error: "), code, reason) from error
 
     def together(self, work: Callable[[], T]) -> T:
-        """Return the result of ``work`` once it has succeeded in all processes. Errors are compared only if any occur."""
+        """Return the result of ``work`` once it has succeeded in all processes.
+
+        The processes compare their errors only if there are any.
+        """
         results = list[T]()
 
         def store_result() -> int:
@@ -287,9 +291,8 @@ class MpiBackend(Connected):
         first_timeout = min(SOON, max(0.0, self._save_at - monotonic()))
         self._save_at = inf
         self._vote()
-        agreement = stop_round(
-            self.notices, self.reach, first_timeout
-        )  # Usually this returns at once, which avoids one save.
+        # The votes usually arrive at once, and no extra checkpoint is then needed.
+        agreement = stop_round(self.notices, self.reach, first_timeout)
         if agreement is None:
             if self._killed_soon:
                 self._save_now(states)
@@ -305,7 +308,7 @@ class MpiBackend(Connected):
         return states
 
     def speaks(self) -> bool:
-        """Return whether this process reports the result: rank 0, or after its death the first rank to claim its role."""
+        """Return whether this process reports the result: rank 0, or after its death the first rank to take over."""
         if self.first or not fault_tolerant():
             return self.first
         loss = self.exchange.lost.get(0)

@@ -34,7 +34,10 @@ class LoopBackend(MpiBackend):
         self.admits = False
 
     def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
-        """Open the channel for status notices, and return the wire or an asynchronous exchange. The call is collective."""
+        """Open the channel for status notices, and return the wire or an asynchronous exchange.
+
+        The call is collective.
+        """
         from dmtl.runtime.mpi.notices import Notices
         from dmtl.runtime.mpi.shutdown import collective_setup
         from dmtl.runtime.mpi.wire import MpiWire
@@ -56,7 +59,7 @@ class LoopBackend(MpiBackend):
             self.wire.outer = self.exchange
 
     def leave(self, states: States) -> None:
-        """Leave the run. A synchronous rank reports the number of rounds on the wire, because neighbours count those."""
+        """Leave the run. A synchronous rank reports its number of rounds on the wire, as neighbours count those."""
         super().leave(states if self.plan.config.asynchronous else self._now())
 
     def _now(self) -> States:

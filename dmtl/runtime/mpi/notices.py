@@ -58,7 +58,7 @@ class Status(IntEnum):
 
     RUNS = 0
     STOPS = 1
-    """a signal stops it"""
+    """A signal stops the rank."""
     FINISHED = 2
     FINISHED_WITH_LOSS = 3
     """The rank has given up an edge or the wait for a neighbour's last notice, so MPI cannot free everything."""
@@ -90,7 +90,7 @@ class Notices:
     """Sends the status notices of one rank, and keeps the latest notice from each other rank."""
 
     def __init__(self, comm: MPI.Intracomm) -> None:
-        """Duplicate ``comm``, which is collective. Messages that arrive on ``comm`` itself are discarded from now on."""
+        """Duplicate ``comm``, collectively. Messages that arrive on ``comm`` itself are discarded from now on."""
         self._comm = comm.Dup()
         self._discard = Discard(self._comm)
         self._discard_strays = Discard(comm)

@@ -1,4 +1,4 @@
-"""The requests between one rank and its neighbours, and what bounds the wait for them.
+"""The MPI requests between one rank and its neighbours, with time-outs, heartbeats and protection against floods.
 
 Theory of operation
 -------------------
@@ -6,11 +6,11 @@ Every edge has persistent requests of its own, so every edge fails alone. A neig
 a message or stops answering costs this rank that edge and nothing else: the edge is given up for good, its row of the
 mailbox stays silent, and the round goes on. Nothing here is collective.
 
-*Who may call what.* A ``Connections`` belongs to one exchange and one thread. Each batch that ``start`` or
+*Ownership.* A ``Connections`` belongs to one exchange and one thread. Each batch that ``Connections.start`` or
 ``Requests.all_links`` returns has to be passed to ``wait`` before its buffers are used again.
 
 *Waits.* ``Connections.wait`` is the only one. It tests the requests in a loop: MPI_Waitall costs as much, and between
-two tests this rank can look at the clock, at signals and at unexpected messages. Its wait for a neighbour ends
+two tests this rank can check the clock, signals and unexpected messages. Its wait for a neighbour ends
 
 * when the requests of that edge are complete;
 * when MPI reports an error on them: the neighbour is dead, or its message too long;
@@ -25,8 +25,8 @@ to the time that the receiver waits. The neighbours of the rank at fault therefo
 on.
 
 *Floods.* The messages on an edge have the tags 0 and 1 in turn. On an edge that is used both ways a neighbour cannot
-send its next message but one before it has received ours, so it is at most one message ahead. A message with any other
-tag, or two ahead, is a flood, and what MPI has buffered of it is received and discarded.
+send its message after next before it has received this rank's, so it is at most one message ahead. A message with any
+other tag, or two ahead, is a flood, and the part of it that MPI has buffered is received and discarded.
 
 *Length.* A receive must end where its buffer ends, whoever sends. Open MPI 5.0 does not ensure that for a contiguous
 buffer: a message that is too long and arrives by a remote read or write is written in full, over whatever lies behind.
@@ -80,77 +80,86 @@ __all__ = [
 ]
 
 LONG = 2**16
-"""Bytes of a message from which on it is matched before it is received; that is then as quick as anything."""
+"""A message of more bytes than this is matched before it is received, which costs no extra time at this size."""
 
 HEARTBEAT = 2
-"""Tag of a heartbeat; those of messages are 0 and 1."""
+"""The tag of a heartbeat. Messages have the tags 0 and 1."""
 _HEARTBEAT_BYTES = 2
 
 POLLS = 100
-"""Tests of the requests before the first look at the clock."""
+"""The number of times that the requests are tested before the clock is first read."""
 POLL_SECONDS = 0.02
-"""Seconds between two looks at the neighbours during a wait."""
+"""The seconds between two checks of the neighbours during a wait."""
 CHECK_ROUNDS = 64
-"""Rounds between two looks at the neighbours where there is no long wait."""
+"""The number of rounds between two checks of the neighbours when no wait is long."""
 GRACE = 0.2
-"""Seconds by which the end of a long message may arrive after the beginning of the next one."""
+"""The seconds by which the end of a long message may arrive after the beginning of the next one."""
 PATIENCE_WITH_HEARTBEATS = 8
-"""Longest wait for a neighbour that sends heartbeats, in multiples of the patience, for a chain of length 0."""
+"""The longest wait for a neighbour that sends heartbeats, in multiples of the patience.
+
+Each waiting rank behind that neighbour adds one.
+"""
 
 MOST_DISCARDED = 100_000
-"""Most messages that are discarded at a time."""
+"""The maximum number of messages that are discarded in one call."""
 LARGEST_DISCARDED = 2**20
-"""Bytes of a message that is still received to get rid of it; of a longer one MPI holds the beginning only."""
+"""The size in bytes up to which an unwanted message is received. Of a longer one, MPI holds only the beginning."""
 OPEN_DISCARDS = 16
-"""Receives that may wait for the rest of their messages at a time."""
+"""The maximum number of unwanted messages that may be partly received at a time."""
 
 start: Callable[[list[MPI.Request]], None] = MPI.Prequest.Startall  # type: ignore[assignment]
-"""Start requests all of which are persistent."""
+"""Start a list of persistent requests."""
 
 
 def _test_statuses(requests: Sequence[MPI.Request], statuses: list[MPI.Status]) -> bool:
-    """Test all requests; Open MPI 4.1 and 5.0.8 tell of the error of a persistent one in its status alone."""
-    done = MPI.Request.Testall(requests, statuses)
-    if done and any(status.Get_error() for status in statuses):
+    """Return whether all requests are complete, and raise if one has failed.
+
+    Open MPI 4.1 and 5.0.8 report the error of a persistent request only in its status.
+    """
+    is_complete = MPI.Request.Testall(requests, statuses)
+    if is_complete and any(status.Get_error() for status in statuses):
         raise MPI.Exception(MPI.ERR_IN_STATUS)
-    return done
+    return is_complete
 
 
 _vendor, _version = MPI.get_vendor()
 _test = _test_statuses if _vendor == "Open MPI" and _version < (5, 0, 11) else MPI.Request.Testall
 _Pair = tuple[MPI.Prequest, MPI.Prequest]
-"""The same request with tags 0 and 1."""
+"""Two versions of the same request, with the tags 0 and 1."""
 _spare = np.zeros(1, np.uint8)
 
 
 class Batch(NamedTuple):
-    """Requests that are awaited together."""
+    """A set of MPI requests that are awaited together."""
 
     requests: list[MPI.Request]
-    """receives first, then sends"""
+    """The receive requests, followed by the send requests."""
     statuses: list[MPI.Status]
     peers: list[int]
-    """the neighbour of each request"""
+    """The neighbour of each request."""
     sends: int
-    """number of sends"""
+    """The number of send requests."""
     unmatched: dict[int, int]
-    """source -> tag of the long messages that have not arrived, and so have no request yet"""
+    """The expected tag of each source whose long message has not arrived, and so has no request yet."""
 
     def receives(self) -> list[tuple[int, MPI.Request]]:
-        """Return (source, request) of the receives."""
-        number = len(self.requests) - self.sends
-        return list(zip(self.peers[:number], self.requests[:number], strict=True))
+        """Return a (source, request) pair for each receive request."""
+        receive_count = len(self.requests) - self.sends
+        return list(zip(self.peers[:receive_count], self.requests[:receive_count], strict=True))
 
-    def without(self, lost: Container[int]) -> Batch:
-        """Return the batch without the requests of the neighbours in ``lost``."""
+    def without(self, lost_peers: Container[int]) -> Batch:
+        """Return a copy of the batch without the requests of the neighbours in ``lost_peers``."""
         pairs = list(zip(self.peers, self.requests, strict=True))
-        number = len(pairs) - self.sends
-        unmatched = {source: tag for source, tag in self.unmatched.items() if source not in lost}
-        receives, sends = ([(p, q) for p, q in half if p not in lost] for half in (pairs[:number], pairs[number:]))
+        receive_count = len(pairs) - self.sends
+        unmatched = {source: tag for source, tag in self.unmatched.items() if source not in lost_peers}
+        receives, sends = (
+            [(peer, request) for peer, request in half if peer not in lost_peers]
+            for half in (pairs[:receive_count], pairs[receive_count:])
+        )
         return batch_of(receives, sends, unmatched)
 
     def add(self, source: int, request: MPI.Request) -> None:
-        """Add the receive of a long message that has arrived."""
+        """Add the receive request of a long message that has arrived."""
         self.requests.insert(0, request)
         self.peers.insert(0, source)
         self.statuses.append(MPI.Status())
@@ -162,16 +171,16 @@ def batch_of(
     unmatched: dict[int, int] | None = None,
 ) -> Batch:
     """Return a batch of (peer, request) pairs and of long messages that have not arrived."""
-    both = [*receives, *sends]
-    statuses = [MPI.Status() for _ in both]
-    return Batch([q for _, q in both], statuses, [peer for peer, _ in both], len(sends), unmatched or {})
+    pairs = [*receives, *sends]
+    statuses = [MPI.Status() for _ in pairs]
+    return Batch([request for _, request in pairs], statuses, [peer for peer, _ in pairs], len(sends), unmatched or {})
 
 
 class Requests:
     """All persistent requests of one rank for the messages in its mailbox."""
 
     def __init__(self, comm: MPI.Intracomm, view: View, mailbox: Mailbox) -> None:
-        # Neighbours beyond the ranks of this job are not there yet: they get an edge over TCP when they join.
+        # Neighbours beyond the ranks of this job have not joined yet: they get an edge over TCP when they join.
         sources = [rank for rank in view.sources if rank < comm.size and mailbox.sent.size]
         targets = {rank: row for row, rank in enumerate(view.targets) if rank < comm.size and mailbox.sent.size}
         self._long = mailbox.sent.nbytes > LONG
@@ -184,46 +193,52 @@ class Requests:
         self._per_edge = {target: _pair(_send, comm, mailbox.edges[row], target) for target, row in targets.items()}
         self._sources = sources
         self._rounds = 0
-        """rounds in which all links were active; it is the same on both ends of an edge"""
+        """The number of rounds in which all links were active, which is the same on both ends of an edge."""
         self._received = dict.fromkeys(sources, 0)
-        """messages received on each edge in other rounds"""
+        """The number of messages received on each edge in rounds in which only some links were active."""
         self._sent = dict.fromkeys(targets, 0)
         self._cache: list[Batch | None] = [None] * 4
 
-    def all_links(self, per_edge: bool, lost: Container[int]) -> Batch:
-        """Return the batch of a round in which all links are active; the caller starts it.
+    def all_links(self, per_edge: bool, lost_peers: Container[int]) -> Batch:
+        """Return the batch of a round in which all links are active. The caller starts its requests.
 
-        ``per_edge``: every target gets a message of its own. The batch is cached, because this is called in every
+        With ``per_edge``, every target gets a separate message. The batch is cached, because this is called in every
         round.
         """
-        # Two tags, so that a message which is one round ahead is not taken for this round's.
+        # There are two tags, so that a message which is one round ahead is not taken for this round's.
         tag = self._rounds & 1
         self._rounds += 1
         batch = self._cache[2 * per_edge + tag]
-        if batch is None or self._long:  # ``wait`` adds requests to the batch of a long message
-            receives = [(peer, pair[tag]) for peer, pair in self._receives.items() if peer not in lost]
+        if batch is None or self._long:  # ``wait`` adds requests to the batch of a long message.
+            receives = [(peer, pair[tag]) for peer, pair in self._receives.items() if peer not in lost_peers]
             requests = self._per_edge if per_edge else self._common
-            sends = [(peer, pair[tag]) for peer, pair in requests.items() if peer not in lost]
-            unmatched = [source for source in self._sources if source not in lost] if self._long else ()
-            self._cache[2 * per_edge + tag] = batch = batch_of(receives, sends, dict.fromkeys(unmatched, tag))
+            sends = [(peer, pair[tag]) for peer, pair in requests.items() if peer not in lost_peers]
+            unmatched_sources = [source for source in self._sources if source not in lost_peers] if self._long else ()
+            self._cache[2 * per_edge + tag] = batch = batch_of(receives, sends, dict.fromkeys(unmatched_sources, tag))
         return batch
 
-    def some_links(self, sources: Iterable[int], targets: Iterable[int], per_edge: bool, lost: Container[int]) -> Batch:
-        """Return the batch that receives from ``sources`` and sends to ``targets``; the caller starts it.
+    def some_links(
+        self, sources: Iterable[int], targets: Iterable[int], per_edge: bool, lost_peers: Container[int]
+    ) -> Batch:
+        """Return the batch that receives from ``sources`` and sends to ``targets``. The caller starts its requests.
 
         Tags alternate on each edge by itself, since links may be active in different rounds.
         """
         requests = self._per_edge if per_edge else self._common
         tags = [
-            (peer, _next_tag(self._received, peer)) for peer in sources if peer in self._sources and peer not in lost
+            (peer, _next_tag(self._received, peer))
+            for peer in sources
+            if peer in self._sources and peer not in lost_peers
         ]
-        sends = [(peer, requests[peer][self.skip(peer)]) for peer in targets if peer in requests and peer not in lost]
+        sends = [
+            (peer, requests[peer][self.skip(peer)]) for peer in targets if peer in requests and peer not in lost_peers
+        ]
         if self._long:
             return batch_of([], sends, dict(tags))
         return batch_of([(peer, self._receives[peer][tag]) for peer, tag in tags], sends)
 
     def skip(self, target: int) -> int:
-        """Count a message to ``target`` that is sent in another way, and return the tag that it must have."""
+        """Count one more message to ``target``, and return the tag that this message must have."""
         return _next_tag(self._sent, target)
 
     def next_tag(self, source: int) -> int:
@@ -231,7 +246,7 @@ class Requests:
         return (self._rounds + self._received.get(source, 0)) & 1
 
     def forget_batches(self) -> None:
-        """Make the cached batches anew, because an edge was given up."""
+        """Drop the cached batches, because an edge was given up."""
         self._cache = [None] * 4
 
     def close(self) -> None:
@@ -258,21 +273,23 @@ class Connections:
         on_loss: OnLoss | None = None,
         poll: Callable[[], None] | None = None,
     ) -> None:
-        """``round``: the first one. ``alternating``: links are active in both directions or in none.
+        """``round`` is the first round.
 
-        ``stall_warning``: seconds of a wait after which to print the missing ranks, 0: never. ``on_loss`` is called for
-        each edge that is given up; ``poll`` every 0.02 s during a wait, and every 64 rounds.
+        ``alternating`` is true if each link is active in both directions or in neither.
+
+        After a wait of ``stall_warning`` seconds the missing ranks are logged, and 0 means never. ``on_loss`` is called
+        for each edge that is given up. ``poll`` is called every 0.02 s during a wait, and every 64 rounds.
         """
         self.lost: dict[int, LostEdge] = {
             rank: LostEdge(0, "has not joined") for rank in {*view.sources, *view.targets} if rank >= comm.size
         }
-        """neighbours without an MPI edge"""
+        """The neighbours without an MPI edge."""
         self.tcp: Edges | None = None
-        """edges to those of them that have come back, or joined"""
+        """The TCP edges to lost neighbours that have returned or joined."""
         self.round = round
-        """rounds whose messages have all arrived"""
+        """The number of rounds whose messages have all arrived."""
         self.first_rank: Callable[[int], int] = lambda process: process
-        """by which warnings name a process"""
+        """Maps a process to its first rank, by which warnings name the process."""
         self.requests = Requests(comm, view, mailbox)
         self._comm = comm
         self._view = view
@@ -283,21 +300,21 @@ class Connections:
         self._poll = poll
         self._rows = dict(zip(view.sources, mailbox.received, strict=True))
         self._alternating = set(view.sources) & set(view.targets) if alternating and mailbox.sent.size else set[int]()
-        """neighbours that can be one message ahead at most"""
+        """The neighbours that can be at most one message ahead."""
         self._discard = Discard(comm)
         self._heartbeats: list[MPI.Request] = []
         self._last_heartbeat: dict[int, float] = {}
-        """neighbour -> when its last heartbeat was received"""
-        # The rest is of the present wait.
+        """The time at which the last heartbeat of each neighbour was received."""
+        # The remaining attributes describe the present wait.
         self._since = 0.0
         self._next_poll = self._next_heartbeat = self._next_warning = 0.0
         self._chain: dict[int, int] = {}
-        """neighbour -> length of the chain of waiting ranks in its last heartbeat"""
+        """The length of the chain of waiting ranks in the last heartbeat of each neighbour."""
         self._ahead: dict[int, float] = {}
-        """late neighbour -> when its next message was first seen, though the present one has not arrived"""
+        """For each neighbour whose present message is missing, the time at which its next message was first seen."""
 
     def start(self, sources: Iterable[int], targets: Iterable[int], per_edge: bool) -> Batch:
-        """Begin to receive from ``sources`` and to send to ``targets``; return what to wait for."""
+        """Start to receive from ``sources`` and to send to ``targets``, and return the batch to wait for."""
         batch = self.requests.some_links(sources, targets, per_edge, self.lost)
         start(batch.requests)
         return batch
@@ -306,59 +323,66 @@ class Connections:
         """Wait until each request of a batch is complete or its edge is given up."""
         requests = batch.requests
         statuses = batch.statuses
-        unmatched = batch.unmatched
+        unmatched_tags = batch.unmatched
         try:
-            # Nearly all rounds end in here, without a look at the clock.
+            # Nearly all rounds end in here, without reading the clock.
             for _ in range(POLLS):
-                if (not unmatched or self._match_arrivals(batch)) and _test(requests, statuses):
+                if (not unmatched_tags or self._match_arrivals(batch)) and _test(requests, statuses):
                     return
         except MPI.Exception as error:
             batch = self._without_failed(batch, error)
         self._wait_long(batch)
 
     def check(self) -> None:
-        """Silence the rows of lost neighbours and look for floods every 64 rounds; call it after each wait."""
+        """Mark the messages of lost neighbours as missing, and every 64 rounds check for floods and call ``poll``.
+
+        Call this after each wait.
+        """
         # An edge that is given up below is lost from the next round on: this round's message has arrived.
-        silent = [row for row, source in enumerate(self._view.sources) if source in self.lost]
+        lost_rows = [row for row, source in enumerate(self._view.sources) if source in self.lost]
         if self.round % CHECK_ROUNDS == 0:
             self._check_floods(read_waiting_clock())
             if self._poll:
                 self._poll()
-        # Last of all, because any call of MPI may still write a part of a message into such a row.
-        if silent and self._mailbox.sent.size:
-            self._mailbox.forget(silent)
+        # This comes last, because any call of MPI may still write a part of a message into such a row.
+        if lost_rows and self._mailbox.sent.size:
+            self._mailbox.forget(lost_rows)
 
-    def give_up(self, rank: int, why: str) -> None:
-        """Give up the edge to a neighbour; ``poll`` may call this."""
+    def give_up(self, rank: int, reason: str) -> None:
+        """Give up the edge to a neighbour for the reason ``reason``. The ``poll`` callback may call this."""
         if rank in self._view.sources or rank in self._view.targets:
-            self._give_up(rank, why)
+            self._give_up(rank, reason)
 
-    def idle(self, chain: int) -> None:
-        """Do during a wait for a TCP edge what is done in one for MPI edges."""
+    def idle(self, chain_length: int) -> None:
+        """Call ``poll`` and send heartbeats if they are due, while this rank waits for something other than these
+        edges.
+
+        ``chain_length`` is the number of waiting ranks behind this one.
+        """
         if self._poll:
             self._poll()
         now = read_waiting_clock()
         if self._patience and now > self._next_heartbeat:
             self._next_heartbeat = now + self._patience / 4
-            self._send_heartbeats(chain)
+            self._send_heartbeats(chain_length)
 
     def discard_from_lost(self) -> None:
-        """Discard what lost neighbours still send, so that MPI does not buffer it."""
+        """Discard the messages that lost neighbours still send, so that MPI does not buffer them."""
         for source in self.lost:
-            self._discard(source)  # MPI has nothing of a rank beyond this job.
+            self._discard(source)  # MPI holds no messages from a rank outside this job.
 
     def send_raw(self, message: NDArray[Any], target: int, tag: int) -> MPI.Request:
-        """Send an array that is not in the mailbox."""
+        """Start to send an array that is not in the mailbox, and return the request."""
         return self._comm.Isend(message, target, tag)
 
     def close(self) -> None:
-        """Free the requests and the communicator; collective, so all ranks must be alive."""
+        """Free the requests and the communicator. The call is collective, so all ranks must be alive."""
         self.requests.close()
         self._comm.Free()
 
     def _wait_long(self, batch: Batch) -> None:
-        """Wait as ``wait`` does, and look at clock and neighbours in between."""
-        # Four heartbeats in each patience, so that one that is late costs no edge.
+        """Continue a wait that has not ended quickly, and check the clock and the neighbours between tests."""
+        # Four heartbeats are sent per patience period, so that one late heartbeat costs no edge.
         self._since = now = read_waiting_clock()
         self._next_poll = now + POLL_SECONDS
         self._next_heartbeat = now + self._patience / 4
@@ -390,56 +414,59 @@ class Connections:
         return not batch.unmatched
 
     def _without_failed(self, batch: Batch, error: MPI.Exception) -> Batch:
-        """Give up the edges on which MPI has reported an error; return the rest of the batch."""
-        # First of all, because a revoked communicator fails on every edge and no neighbour is to blame.
+        """Give up the edges on which MPI has reported an error, and return the rest of the batch."""
+        # This comes first, because a revoked communicator fails on every edge and no neighbour is to blame.
         if fault_tolerant() and self._comm.Is_revoked():
             raise RevokedError("another rank has failed and ended the job.") from None
         codes = [MPI.Get_error_class(status.Get_error()) for status in batch.statuses]
-        failed = {peer: code for peer, code in zip(batch.peers, codes, strict=True) if code in _REASONS}
-        if not failed and fault_tolerant():  # The error may say that a process is dead, and not on which request.
-            concerned = {*batch.peers, *batch.unmatched}
-            failed = {peer: MPI.ERR_PROC_FAILED for peer in failed_ranks(self._comm) if peer in concerned}
-        if not failed:
+        codes_by_peer = {peer: code for peer, code in zip(batch.peers, codes, strict=True) if code in _REASONS}
+        # The error may say that a process is dead, and not on which request.
+        if not codes_by_peer and fault_tolerant():
+            batch_peers = {*batch.peers, *batch.unmatched}
+            codes_by_peer = {peer: MPI.ERR_PROC_FAILED for peer in failed_ranks(self._comm) if peer in batch_peers}
+        if not codes_by_peer:
             raise TransportError(f"MPI failed in round {self.round}: {error}, {codes}.") from error
-        for peer, code in failed.items():
+        for peer, code in codes_by_peer.items():
             self._give_up(peer, _REASONS[code])
         return batch.without(self.lost)
 
     def _without_faulty(self, batch: Batch, now: float) -> Batch:
-        """Give up neighbours that flood or do not answer; return the rest of the batch."""
-        before = set(self.lost)
+        """Give up neighbours that flood or do not answer, and return the rest of the batch."""
+        earlier_losses = set(self.lost)
         if self._poll:
             self._poll()
         if self.tcp:
             self.tcp.progress()
         self._check_floods(now, batch.unmatched)
         receives = batch.receives()
-        silent = [*batch.unmatched, *(peer for peer, request in receives if not _complete(request))]
-        for peer in silent:
+        silent_peers = [*batch.unmatched, *(peer for peer, request in receives if not _complete(request))]
+        for peer in silent_peers:
             if peer in self._alternating and peer not in self.lost and self._has_skipped(peer, now):
                 self._give_up(peer, FLOODS)
         if now > self._next_warning:
             self._next_warning += now - self._since  # Each warning comes after twice the time of the one before.
-            self._warn(silent, now)
+            self._warn(silent_peers, now)
         if self._patience:
             self._check_patience(batch, now)
         for source, request in receives:
-            if source in self.lost and source not in before and not _complete(request):
+            if source in self.lost and source not in earlier_losses and not _complete(request):
                 request.Cancel()  # Otherwise a late message would still be written into its row.
         return batch.without(self.lost)
 
     def _check_patience(self, batch: Batch, now: float) -> None:
         """Give up neighbours that keep this rank waiting for too long, and send heartbeats to the others."""
         requests = zip(batch.peers, batch.requests, strict=True)
-        late = {peer for peer, request in requests if not _complete(request)}.union(batch.unmatched) - self.lost.keys()
+        late_peers = {peer for peer, request in requests if not _complete(request)}.union(
+            batch.unmatched
+        ) - self.lost.keys()
         if now > self._next_heartbeat:
             self._next_heartbeat = now + self._patience / 4
-            self._send_heartbeats(1 + max((self._chain[peer] for peer in late & self._chain.keys()), default=-1))
-        for peer in late:
-            # From the beginning of this wait: before it, no answer was due.
-            quiet = now - max(self._since, self._last_heartbeat.get(peer, 0.0))
-            longest = (PATIENCE_WITH_HEARTBEATS + self._chain.get(peer, 0)) * self._patience
-            if quiet > self._patience or now - self._since > longest:
+            self._send_heartbeats(1 + max((self._chain[peer] for peer in late_peers & self._chain.keys()), default=-1))
+        for peer in late_peers:
+            # Silence counts from the beginning of this wait, because no answer was due before.
+            silent_seconds = now - max(self._since, self._last_heartbeat.get(peer, 0.0))
+            max_wait = (PATIENCE_WITH_HEARTBEATS + self._chain.get(peer, 0)) * self._patience
+            if silent_seconds > self._patience or now - self._since > max_wait:
                 self._give_up(peer, describe_silence(now - self._since))
 
     def _give_up(self, peer: int, reason: str) -> None:
@@ -449,59 +476,60 @@ class Connections:
             if self._on_loss:
                 self._on_loss(peer, self.lost[peer])
 
-    def _warn(self, silent: Sequence[int], now: float) -> None:
-        late = sorted(map(self.first_rank, set(silent) - self.lost.keys()))
-        log_stall(self.first_rank(self._view.rank), now - self._since, late, self.round)
+    def _warn(self, silent_peers: Sequence[int], now: float) -> None:
+        late_ranks = sorted(map(self.first_rank, set(silent_peers) - self.lost.keys()))
+        log_stall(self.first_rank(self._view.rank), now - self._since, late_ranks, self.round)
 
-    def _send_heartbeats(self, chain: int) -> None:
-        """Tell all targets that this rank is alive and waits; ``chain`` ranks wait for each other behind it."""
-        content = min(chain, self._comm.size).to_bytes(_HEARTBEAT_BYTES, "little")
+    def _send_heartbeats(self, chain_length: int) -> None:
+        """Notify all targets that this rank is alive and waiting, with ``chain_length`` waiting ranks behind it."""
+        content = min(chain_length, self._comm.size).to_bytes(_HEARTBEAT_BYTES, "little")
         if self.tcp:
-            self.tcp.heartbeat(chain)
+            self.tcp.heartbeat(chain_length)
         self._heartbeats = []
         for target in self._view.targets:
             if target not in self.lost:
-                with suppress(MPI.Exception):  # It is dead, which the requests will report.
+                with suppress(MPI.Exception):  # The peer is dead, which the requests will report.
                     self._heartbeats.append(self._comm.Isend(content, target, HEARTBEAT))
 
-    def _check_floods(self, now: float, unmatched: Container[int] = ()) -> None:
-        """Give up neighbours that send unexpected messages, and discard these."""
+    def _check_floods(self, now: float, unmatched_sources: Container[int] = ()) -> None:
+        """Give up neighbours that send unexpected messages, and discard those messages."""
         for source in self._view.sources:
             if source not in self.lost and (
-                self._floods_heartbeats(source, now) or self._floods(source, source in unmatched)
+                self._floods_heartbeats(source, now) or self._floods(source, source in unmatched_sources)
             ):
                 self._give_up(source, FLOODS)
             if source in self.lost:
                 self._discard(source)
 
     def _floods_heartbeats(self, source: int, now: float) -> bool:
-        """Receive the heartbeats of a neighbour; return whether they are a flood."""
+        """Receive the heartbeats of a neighbour, and return whether they are so many as to be a flood."""
         count, content = self._discard(source, HEARTBEAT)
         if count:
             self._last_heartbeat[source] = now
-            # Bounded by the number of ranks, or an attacker could claim an endless chain.
+            # The length is capped at the number of ranks, or an attacker could claim an endless chain.
             self._chain[source] = min(int.from_bytes(content, "little"), self._comm.size)
         return count == MOST_DISCARDED
 
-    def _floods(self, source: int, unmatched: bool) -> bool:
+    def _floods(self, source: int, is_unmatched: bool) -> bool:
         """Return whether a message has arrived that an honest neighbour would not have sent yet.
 
-        On an edge that is used both ways it is at most one message ahead, and that one has the other tag than the last
-        receive. While a long message is ``unmatched``, it and the next one may both be there.
+        On an edge that is used both ways, an honest neighbour is at most one message ahead, and that message's tag
+        differs from that of the last receive. ``is_unmatched`` is true while a long message is not matched yet. That
+        message and the next one may then both be pending.
         """
         status = MPI.Status()
         try:
             if not self._comm.Iprobe(source, MPI.ANY_TAG, status):
                 return False
-            if status.Get_tag() > HEARTBEAT or unmatched or source not in self._alternating:
+            if status.Get_tag() > HEARTBEAT or is_unmatched or source not in self._alternating:
                 return status.Get_tag() > HEARTBEAT
             return status.Get_tag() < HEARTBEAT and bool(self._comm.Iprobe(source, 1 - self.requests.next_tag(source)))
-        except MPI.Exception:  # It is dead, which the requests will report.
+        except MPI.Exception:  # The peer is dead, which the requests will report.
             return False
 
     def _has_skipped(self, peer: int, now: float) -> bool:
         """Return whether a neighbour's next message has been there for a while, and the present one has not arrived."""
-        # So it looks if two messages had the same tag: the second one waits for the round after this.
+        # This happens if two messages had the same tag: the second one then waits for the next round.
         with suppress(MPI.Exception):
             if self._comm.Iprobe(peer, self.requests.next_tag(peer)):
                 return now - self._ahead.setdefault(peer, now) > GRACE
@@ -511,9 +539,9 @@ class Connections:
 class Discard:
     """Receives unexpected messages to get rid of them, with a bound on memory and without waiting for their sender.
 
-    A message is never received into less room than it needs: where ranks share memory, Open MPI 5.0 copies all of a
-    long message whatever the size of the buffer. It must live as long as the process, because MPI may still write to
-    its buffers.
+    A message is never received into a buffer that is too small: where ranks share memory, Open MPI 5.0 copies all of a
+    long message whatever the size of the buffer. This object must live as long as the process, because MPI may still
+    write to its buffers.
     """
 
     def __init__(self, comm: MPI.Intracomm) -> None:
@@ -521,33 +549,33 @@ class Discard:
         self._open: list[tuple[MPI.Request, bytearray]] = []
 
     def __call__(self, source: int, tag: int = MPI.ANY_TAG) -> tuple[int, bytes]:
-        """Discard what has arrived from a rank; return the number of messages, and the beginning of the last."""
+        """Discard the messages that have arrived from a rank. Return their number and the first 8 bytes of the last."""
         status = MPI.Status()
-        beginning = b""
+        prefix = b""
         self._open = [(request, buffer) for request, buffer in self._open if not has_ended(request)]
         try:
             for count in range(MOST_DISCARDED):
                 message = self._comm.Improbe(source, tag, status)
                 if message is None:
-                    return count, beginning
+                    return count, prefix
                 size = status.Get_elements(MPI.BYTE)
                 if size <= LARGEST_DISCARDED and len(self._open) < OPEN_DISCARDS:
                     buffer = bytearray(size)
                     request = message.Irecv(buffer)
                     if not has_ended(request):  # Its sender may have stopped in the middle of it.
                         self._open.append((request, buffer))
-                    beginning = bytes(buffer[:8])
-        except MPI.Exception:  # It is dead, which the requests will report.
+                    prefix = bytes(buffer[:8])
+        except MPI.Exception:  # The peer is dead, which the requests will report.
             return 0, b""
-        return MOST_DISCARDED, beginning
+        return MOST_DISCARDED, prefix
 
 
 def bounded_receive(comm: MPI.Intracomm, row: NDArray[Any], source: int, tag: int) -> MPI.Prequest:
     """Return a persistent receive that writes to ``row`` and nowhere else, however long the message is."""
     addresses = [MPI.Get_address(row), MPI.Get_address(_spare)]
-    gapped = MPI.BYTE.Create_hindexed([row.nbytes, 1], addresses).Commit()
-    request = comm.Recv_init([MPI.BOTTOM, 1, gapped], source, tag)
-    gapped.Free()  # MPI keeps the type for as long as the request uses it
+    gapped_type = MPI.BYTE.Create_hindexed([row.nbytes, 1], addresses).Commit()
+    request = comm.Recv_init([MPI.BOTTOM, 1, gapped_type], source, tag)
+    gapped_type.Free()  # MPI keeps the type for as long as the request uses it.
     return request
 
 
@@ -555,17 +583,18 @@ def _send(comm: MPI.Intracomm, row: NDArray[Any], target: int, tag: int) -> MPI.
     return comm.Send_init(row, target, tag)
 
 
-def _pair(make: Any, comm: MPI.Intracomm, row: NDArray[Any], peer: int) -> _Pair:
-    return make(comm, row, peer, 0), make(comm, row, peer, 1)
+def _pair(make_request: Any, comm: MPI.Intracomm, row: NDArray[Any], peer: int) -> _Pair:
+    return make_request(comm, row, peer, 0), make_request(comm, row, peer, 1)
 
 
 def _next_tag(counts: dict[int, int], peer: int) -> int:
+    """Count one more message for ``peer``, and return the tag of that message, which alternates between 0 and 1."""
     counts[peer] += 1
     return (counts[peer] - 1) & 1
 
 
 def _complete(request: MPI.Request) -> bool:
-    """Return whether a request is complete, with an error or without; it stays as it is."""
+    """Return whether a request is complete, with or without an error. The request is not freed."""
     try:
         return request.Get_status()
     except MPI.Exception:  # The next test of the batch says which error it is.

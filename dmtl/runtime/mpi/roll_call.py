@@ -1,13 +1,14 @@
-"""Which ranks a collective call before round 0 waits for.
+"""Finds the ranks for which a collective call before round 0 is waiting.
 
 Theory of operation
 -------------------
-A collective call does not say who is missing. So the thread of ``stalls`` asks, while the main thread is in the
-call, and the threads of other ranks answer while theirs is in one too. A rank that is busy, hangs or is frozen does not
-answer. Each rank asks only the ``ASKED`` ranks before it, and names those between itself and the first that answers: so
-the messages of a rank do not grow with the job, and each missing rank is named by one rank only.
+A collective call does not reveal which ranks are missing. So the thread of ``stalls`` asks, while the main thread is in
+the call, and the threads of other ranks answer while their main threads are in a collective call too. A rank that is
+busy, hangs or is frozen does not answer. Each rank asks only the ``ASKED`` ranks before it, and names those between
+itself and the first that answers: so the messages of a rank do not grow with the job, and each missing rank is named by
+one rank only.
 
-Nothing is sent unless a wait is long. What is left over after round 0 is discarded by ``notices``.
+Nothing is sent unless a wait is long. Messages that are left over after round 0 are discarded by ``notices``.
 """
 
 from __future__ import annotations
@@ -20,16 +21,16 @@ from mpi4py import MPI
 __all__ = ["RollCall"]
 
 ASKED = 8
-"""Ranks that each one asks."""
+"""The number of preceding ranks that each rank asks."""
 _QUESTION = 32766
 _ANSWER = 32767
-"""Tags on the communicator of the run: the last that every MPI has."""
+"""The tags on the communicator of the run. They are the highest tags that every MPI library supports."""
 _MOST = 1000
-"""Messages that are received at a time."""
+"""The maximum number of messages that are received in one call."""
 
 
 class RollCall:
-    """The questions and answers of one rank; needs MPI_THREAD_MULTIPLE."""
+    """One rank's part in finding the ranks that are missing from a collective call. It needs MPI_THREAD_MULTIPLE."""
 
     def __init__(self, comm: MPI.Intracomm) -> None:
         self._comm = comm
@@ -44,20 +45,21 @@ class RollCall:
             self._send(rank, _QUESTION)
 
     def listen(self) -> None:
-        """Answer questions and note answers; call it while this rank waits."""
+        """Answer the questions of other ranks and record their answers. Call this while this rank waits."""
         self._answered.update(self._senders(_ANSWER))
         for rank in self._senders(_QUESTION):
             self._send(rank, _ANSWER)
 
     def missing(self) -> list[int]:
-        """Return the ranks that this one has to name, ascending."""
+        """Return the ranks between this one and its nearest predecessor that has answered, in ascending order."""
         return sorted(takewhile(lambda rank: rank not in self._answered, self._before))
 
     def _send(self, rank: int, tag: int) -> None:
-        with suppress(MPI.Exception):  # It is dead, which the collective call will report.
+        with suppress(MPI.Exception):  # That rank is dead, which the collective call will report.
             self._comm.Isend(b"", rank, tag).Free()
 
     def _senders(self, tag: int) -> set[int]:
+        """Receive the empty messages that have arrived with ``tag``, and return their senders."""
         senders = set[int]()
         status = MPI.Status()
         with suppress(MPI.Exception):

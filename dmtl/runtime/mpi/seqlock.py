@@ -6,11 +6,11 @@ Each rank has a segment of shared memory that only it writes: a header of counte
 whenever they like. No process waits or takes a lock.
 
 It is a sequence lock (Lamport, "Concurrent reading and writing", Communications of the ACM 20(11), 1977). Messages 1,
-2, 3 ... go to the two slots in turn. The writer sets ``begun`` to the message's number before it touches the slot and
-``whole`` after the slot is full. A reader copies the slot of message ``whole`` and then reads ``begun``: if the writer
-has begun message ``whole`` + 2 meanwhile, it was writing into that slot and the copy may be torn, so the reader tries
-again. Differences from the paper: with two slots a reader is disturbed only by a writer that sends two messages during
-one copy.
+2, 3 ... go to the two slots in turn. The writer sets the counter ``begun`` to the message's number before it touches
+the slot, and the counter ``whole`` after the slot is full. A reader copies the slot of message ``whole`` and then reads
+``begun``: if the writer has begun message ``whole`` + 2 meanwhile, it was writing into that slot and the copy may be
+torn, so the reader tries again. Differences from the paper: with two slots a reader is disturbed only by a writer that
+sends two messages during one copy.
 
 Invariants: a header and its slots have one writer; a full memory barrier separates every access to a counter from the
 accesses to the slots, on both sides, or a processor might reorder them.
@@ -43,11 +43,11 @@ Fence = Callable[[], object]
 """A full memory barrier: no load and no store crosses it, on any processor."""
 
 HEADER = 64
-"""Bytes in front of the slots: a cache line of counters."""
+"""The size in bytes of the header in front of the slots, which is one cache line of counters."""
 _BEGUN, _WHOLE, _LAST, _ROWS, _PID, _PID_SPACE = range(6)
 
 TRIES = 8
-"""Torn copies after which a reader leaves a message for its next round."""
+"""The number of torn copies after which a reader leaves a message for its next round."""
 
 
 def segment_size(rows: int, shape: tuple[int, int], dtype: DTypeLike) -> int:
@@ -57,21 +57,21 @@ def segment_size(rows: int, shape: tuple[int, int], dtype: DTypeLike) -> int:
 
 
 def _slots(segment: NDArray[np.uint8], rows: int, shape: tuple[int, int], dtype: DTypeLike) -> NDArray[Any]:
-    """Return the slots (2, rows, f, d) of a segment."""
+    """Return a view (2, rows, f, d) of the two slots of a segment."""
     size = segment_size(rows, shape, dtype) - HEADER
-    numbers = 2 * rows * shape[0] * shape[1]
-    return segment[HEADER : HEADER + size].view(dtype)[:numbers].reshape(2, rows, *shape)
+    element_count = 2 * rows * shape[0] * shape[1]
+    return segment[HEADER : HEADER + size].view(dtype)[:element_count].reshape(2, rows, *shape)
 
 
 class Writer:
-    """The only process that writes a segment."""
+    """Publishes a rank's messages in its segment of shared memory. Each segment has only one writer."""
 
     def __init__(
         self, segment: NDArray[np.uint8], rows: int, shape: tuple[int, int], dtype: DTypeLike, fence: Fence
     ) -> None:
-        """``segment``: ``segment_size(rows, shape, dtype)`` bytes; ``rows``: 1, or one per target."""
+        """``segment`` has ``segment_size(rows, shape, dtype)`` bytes. ``rows`` is 1, or the number of targets."""
         self.count = 0
-        """messages sent"""
+        """The number of messages sent."""
         self._header = segment[:HEADER].view(np.int64).data  # A memoryview reads one number quicker than an array.
         self._slots = _slots(segment, rows, shape, dtype)
         self._fence = fence
@@ -95,23 +95,23 @@ class Writer:
 
 
 class Reader:
-    """A process that reads another one's segment, a ``Source``."""
+    """Reads the messages in another process's segment of shared memory. It implements ``Source``."""
 
     def __init__(
         self, segment: NDArray[np.uint8], index: int, shape: tuple[int, int], dtype: DTypeLike, fence: Fence
     ) -> None:
-        """``index``: which row is for this reader, where the writer has one per target."""
+        """``index`` is the row that is meant for this reader, if the writer has one row per target."""
         self._header = segment[:HEADER].view(np.int64).data
-        same_space = self._header[_PID_SPACE] == pid_space()  # Otherwise the number means another process, or none.
-        self._process = watch_process(self._header[_PID]) if same_space else None
+        is_same_namespace = self._header[_PID_SPACE] == pid_space()  # Otherwise the PID means another process.
+        self._process = watch_process(self._header[_PID]) if is_same_namespace else None
         self.seen = 0
-        """the number of the message that was read last"""
+        """The number of the message that was read last."""
         self.finished = False
-        """whether that was the writer's last"""
+        """Whether the message that was read last was the writer's last."""
         rows = self._header[_ROWS]
         self._malformed = not (rows == 1 or rows > index) or segment_size(rows, shape, dtype) > len(segment)
-        """whether the segment has another layout than an honest writer's"""
-        if self._malformed:  # An empty one is read, so that no method needs to ask.
+        """Whether the layout of the segment differs from that of an honest writer."""
+        if self._malformed:  # An empty segment is read instead, so that no method needs a special case.
             segment = np.zeros(segment_size(1, shape, dtype), np.uint8)
             rows = 1
             self._header = segment[:HEADER].view(np.int64).data
@@ -120,24 +120,24 @@ class Reader:
         self._fence = fence
 
     def read(self, out: Mat) -> bool:
-        """Copy the newest message to ``out`` (f, d); return False, and leave ``out`` as it is, if there is none."""
+        """Copy the newest message to ``out`` (f, d) and return True. Without a new message, only return False."""
         for _ in range(TRIES):
-            message = self._header[_WHOLE]
-            if message == self.seen:
+            counter = self._header[_WHOLE]
+            if counter == self.seen:
                 return False
             self._fence()
-            self._copy[...] = self._slots[message & 1]  # It does not go to ``out``, because it may be torn.
+            self._copy[...] = self._slots[counter & 1]  # The copy may be torn, so it does not go to ``out``.
             self._fence()
-            # Two slots: message + 1 went to the other one, and only message + 2 overwrites what was copied.
-            if self._header[_BEGUN] < message + 2:
+            # Message counter + 1 goes to the other slot, so only message counter + 2 overwrites the copied one.
+            if self._header[_BEGUN] < counter + 2:
                 out[...] = self._copy
-                self.seen = message
-                self.finished = self._header[_LAST] == message
+                self.seen = counter
+                self.finished = self._header[_LAST] == counter
                 return True
         return False
 
     def failure(self) -> str:
-        """Return why no message will come any more, as far as is known; empty while one may."""
+        """Return the reason why no more messages will arrive, or an empty string if no failure is known."""
         if self._malformed:
             return "laid out its memory in another way"
         return DIED if self._process and self._process.has_ended() else ""
@@ -147,9 +147,9 @@ class SharedMemory:
     """An MPI window with a segment for each rank of this machine, which all of them may read."""
 
     def __init__(self, comm: MPI.Intracomm, size: int) -> None:
-        """``size``: bytes of this rank's own segment. Collective over ``comm``.
+        """Allocate a segment of ``size`` bytes for this rank. The call is collective over ``comm``.
 
-        Raises TransportError where there is not so much shared memory.
+        Raises TransportError if there is not enough shared memory.
         """
         from mpi4py import MPI
 
@@ -166,23 +166,23 @@ class SharedMemory:
         self._window.Lock_all(MPI.MODE_NOCHECK)
         ranks = MPI.Group.Translate_ranks(self._comm.group, None, comm.group)
         self.local_rank = {rank: index for index, rank in enumerate(ranks)}
-        """rank of ``comm`` -> its segment, for all ranks of this machine"""
+        """The index of the segment of each rank of ``comm`` that is on this machine."""
         self.fence = self._window.Sync
-        """a full memory barrier; local"""
+        """A full memory barrier, which is not collective."""
 
     def segment(self, rank: int) -> NDArray[np.uint8]:
-        """Return the segment of a rank of this machine; it shows every later write."""
+        """Return a view of the segment of a rank on this machine. The view shows every later write."""
         memory: NDArray[np.uint8] = np.asarray(self._window.Shared_query(self.local_rank[rank])[0])
         return memory
 
     def barrier(self) -> None:
-        """Wait until every rank of this machine has prepared its segment; collective."""
+        """Wait until every rank of this machine has prepared its segment. The call is collective."""
         self.fence()
         self._comm.Barrier()
         self.fence()
 
     def close(self) -> None:
-        """Free the memory; collective, so all ranks of this machine must be alive."""
+        """Free the memory. The call is collective, so all ranks of this machine must be alive."""
         self._window.Unlock_all()
         self._window.Free()
         self._comm.Free()

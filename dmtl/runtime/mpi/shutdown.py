@@ -3,14 +3,14 @@
 Theory of operation
 -------------------
 Inside the loop no rank needs the others' consent for anything, and after round 0 has begun no data travel collectively:
-ranks tell each other by ``notices`` what they do, and every wait has a bound.
+ranks send each other their status through ``notices``, and every wait has a time-out.
 
-* *A signal.* Each rank that has got one says before which round it can stop (``stop_round``). If all living ranks say
-  so, or more than half of all, the rest join them, and all run to the latest vote. So no rank decides for the others.
-  If only a minority has got the signal, these ranks save their states and leave, and the others lose them as they lose
-  dead ranks. A vote counts only if its sender can have got so far. A Byzantine rank that tells its neighbours different
-  rounds costs the common checkpoint of that round: a resume then starts from an older one. One that says nothing costs
-  the patience.
+* *A signal.* Each rank that has got one votes for the round before which it can stop (``stop_round``). If all living
+  ranks vote, or more than half of all, the rest join them, and all run to the latest vote. So no rank decides for the
+  others. If only a minority has got the signal, these ranks save their states and leave, and the others lose them as
+  they lose dead ranks. A vote counts only if its sender can have got so far. A Byzantine rank that sends its neighbours
+  different votes prevents the common checkpoint of that round: a resume then starts from an older one. A rank that does
+  not vote delays the stop by the patience.
 * *The end with fault tolerance.* A process that leaves without MPI_Finalize looks like a dead one, and a message that
   it has sent may not be delivered any more. So a rank leaves once each of its neighbours has finished too, or is dead,
   or has been quiet for too long (``farewell``). Ranks further away do not matter to it, and nobody calls MPI_Finalize,
@@ -20,8 +20,9 @@ ranks tell each other by ``notices`` what they do, and every wait has a bound.
   each rank ask all others, because a barrier does not say whether it waits for a slow rank or for one that hangs. A
   dead rank ends the job anyhow.
 
-*Finalize* holds Python's global lock when mpi4py calls it. ``finalize`` does not, so a thread can end the process where
-MPI waits for too long. The process must then end in the ordinary way: MPICH takes leave of its launcher only there.
+*Finalize* holds Python's global interpreter lock when mpi4py calls it. ``finalize`` does not, so a thread can end the
+process where MPI waits for too long. The process must then end in the ordinary way: only then does MPICH disconnect
+from its launcher.
 
 *Failure of one rank.* MPI_Abort ends the job, but with fault tolerance it ends the calling rank only and leaves the
 others waiting. There ``bring_down`` revokes the communicators, and every other rank finds out at its next call.
@@ -68,27 +69,30 @@ __all__ = [
 ]
 
 LONGEST = 30.0
-"""Seconds that MPI_Finalize may take; all ranks are about to call it."""
+"""The seconds that MPI_Finalize may take when all ranks are about to call it."""
 WAIT_FACTOR = 8
-"""Longest wait for ranks that still answer, in multiples of the patience."""
+"""The longest wait for ranks that still answer, in multiples of the patience."""
 _DEATH_POLLS = 50
 _revocable: list[MPI.Intracomm] = []
 
 
 def revocable(comm: MPI.Intracomm, begins: bool = True) -> None:
-    """Have ``bring_down`` revoke a communicator, which all ranks have by now; ``begins``: round 0 comes next."""
+    """Register a communicator, which all ranks must have by now, so that ``bring_down`` revokes it.
+
+    ``begins`` is true if round 0 comes next, and the start-up watchdog then stops.
+    """
     _revocable.append(comm)
     if begins:
         watchdog.disarm()
 
 
 def bring_down(code: int) -> None:
-    """End the job for all ranks; the caller has printed why, and leaves with ``code``."""
+    """End the job for all ranks, and exit with ``code``. The caller has already printed the reason."""
     departure.cancel()
-    watchdog.is_first("end")  # Otherwise those who miss this rank would print that it died.
+    watchdog.is_first("end")  # Otherwise ranks that wait for this one would print that it died.
     if not fault_tolerant():
         abort_job(code)
-    # All of them, because each rank notices only on the communicator that it uses.
+    # All communicators are revoked, because each rank notices only on the communicator that it uses.
     for comm in filter(None, (*_revocable, MPI.COMM_WORLD)):  # Some may have been freed.
         comm.Revoke()
     if departure.seen.is_set() or failed_ranks(MPI.COMM_WORLD):
@@ -98,24 +102,27 @@ def bring_down(code: int) -> None:
 
 @contextmanager
 def collective_setup(comm: MPI.Intracomm) -> Iterator[None]:
-    """Leave with one message for all ranks if one dies or hangs during collective calls before round 0."""
+    """Guard collective calls before round 0: if a rank dies or hangs in them, all exit with one error message."""
     try:
         with stalls.waiting():
             yield
     except MPI.Exception:
         if not fault_tolerant():
             raise
-        dead = _wait_for_deaths(comm)
-        if not dead:
+        dead_ranks = _wait_for_deaths(comm)
+        if not dead_ranks:
             if comm.Is_revoked():
                 raise RevokedError("another rank has failed and ended the job.") from None
             raise
         comm.Revoke()  # Otherwise ranks that have not seen the error would wait in the collective call.
-        watchdog.give_up(dead)
+        watchdog.give_up(dead_ranks)
 
 
 def confirm_start(comm: MPI.Intracomm) -> bool:
-    """Return whether all ranks are known to have left ``collective_setup``, which takes any end for a death."""
+    """Wait at a barrier, and return whether all ranks are known to have left ``collective_setup``.
+
+    That context takes the end of any process for a death.
+    """
     try:
         with stalls.waiting():
             comm.Barrier()
@@ -125,43 +132,46 @@ def confirm_start(comm: MPI.Intracomm) -> bool:
 
 
 def _wait_for_deaths(comm: MPI.Intracomm) -> list[int]:
-    """Return the dead ranks after an error, which may come before the news of them.
+    """Wait up to a second for MPI to report dead ranks, and return them. An error may come before that report.
 
-    A rank that misses that news would call MPI_Finalize, and wait there for the dead.
+    A rank that missed the report would call MPI_Finalize, and wait there for the dead ranks.
     """
     for _ in range(_DEATH_POLLS):
-        if dead := failed_ranks(comm):
-            return dead
+        if dead_ranks := failed_ranks(comm):
+            return dead_ranks
         time.sleep(0.02)
-        MPI.COMM_SELF.Iprobe()  # MPI takes in news only during a call that communicates.
+        MPI.COMM_SELF.Iprobe()  # MPI learns of failures only during a call that communicates.
     return []
 
 
 def majority_signal(notices: Notices) -> int:
-    """Return the signal that more than half of all ranks say they have got; 0 if there is none."""
-    known = (notices.mine, *notices.heard.values())
-    votes = Counter(notice.signal for notice in known if notice.status == Status.STOPS and notice.signal in SIGNALS)
+    """Return the number of the signal that more than half of all ranks have reported, or 0 if there is none."""
+    latest_notices = (notices.mine, *notices.heard.values())
+    votes = Counter(
+        notice.signal for notice in latest_notices if notice.status == Status.STOPS and notice.signal in SIGNALS
+    )
     return next((number for number, count in votes.items() if 2 * count > len(notices.others) + 1), 0)
 
 
-def stop_round(notices: Notices, reach: float, longest: float) -> tuple[int, bool] | None:
-    """Return the round before which this rank stops, and whether all others do so too; None if not all have voted.
+def stop_round(notices: Notices, max_lead: float, timeout: float) -> tuple[int, bool] | None:
+    """Wait for the votes, and return the round before which this rank stops and whether all others stop too.
 
-    This rank has said its vote. No honest rank can be ``reach`` rounds ahead of it. Waits ``longest`` seconds at most.
+    Returns None if not all ranks have voted within ``timeout`` seconds. This rank must have sent its vote. No honest
+    rank can be more than ``max_lead`` rounds ahead of it, so later votes are ignored.
     """
-    heard = notices.heard
-    mine = notices.mine
+    peer_notices = notices.heard
+    own_notice = notices.mine
 
     def has_voted(rank: int) -> bool:
         # Where most ranks stop, the others will.
-        return bool(heard[rank].status) or not majority_signal(notices)
+        return bool(peer_notices[rank].status) or not majority_signal(notices)
 
-    if notices.wait(notices.others, has_voted, longest=longest):
+    if notices.wait(notices.others, has_voted, longest=timeout):
         return None
-    if not majority_signal(notices) and any(not notice.status for notice in heard.values()):
-        return mine.round, False
-    votes = [notice.round for notice in heard.values() if notice.status]
-    return max([mine.round, *(vote for vote in votes if vote <= mine.round + reach)]), True
+    if not majority_signal(notices) and any(not notice.status for notice in peer_notices.values()):
+        return own_notice.round, False
+    votes = [notice.round for notice in peer_notices.values() if notice.status]
+    return max([own_notice.round, *(vote for vote in votes if vote <= own_notice.round + max_lead)]), True
 
 
 def farewell(
@@ -173,39 +183,45 @@ def farewell(
     with_lost: bool = False,
     begun: Iterable[int] = (),
 ) -> bool:
-    """Wait until ``ranks`` have finished as this one has; return whether all have that are not dead.
+    """Wait until ``ranks`` have finished too, and return whether all of them have finished or are dead.
 
-    Nobody waits for ranks that are quiet for ``patience`` seconds, 0: without limit. Those whose edges were given up
-    are waited for ``with_lost`` only. Ranks in ``begun`` need to say something, which shows that round 0 has begun.
+    The wait ends when the remaining ranks have been silent for ``patience`` seconds, where 0 means no limit. Ranks
+    whose edges were given up are awaited only if ``with_lost`` is true. Ranks in ``begun`` need only send any notice,
+    which shows that they have begun round 0.
     """
-    needed = set(ranks) if with_lost else set(ranks) - exchange.lost.keys()
-    limit = patience or inf
+    required_ranks = set(ranks) if with_lost else set(ranks) - exchange.lost.keys()
+    timeout = patience or inf
     return not notices.wait(
-        needed.union(begun),
-        lambda rank: rank not in needed or notices.heard[rank].status >= Status.FINISHED,
-        patience=limit,
-        longest=WAIT_FACTOR * limit,
+        required_ranks.union(begun),
+        lambda rank: rank not in required_ranks or notices.heard[rank].status >= Status.FINISHED,
+        patience=timeout,
+        longest=WAIT_FACTOR * timeout,
         progress=exchange.drain if exchange.lost else None,
     )
 
 
 def finish_together(notices: Notices, neighbours: Iterable[int], patience: float, exchange: Exchange) -> bool:
-    """Wait for the end of all ranks in a job without fault tolerance; return whether all have finished without a loss.
+    """Wait for the end of all ranks in a job without fault tolerance, and return whether all finished without a loss.
 
-    A rank with a loss tells all others before it enters the barrier, so all that leave the barrier know of it.
+    A rank with a loss notifies all others before it enters the barrier, so all that leave the barrier know of it.
     """
     if not notices.has_heard_of_loss() and not farewell(notices, neighbours, patience, exchange, with_lost=True):
         notices.say(notices.mine._replace(status=Status.FINISHED_WITH_LOSS), ())
     if not notices.has_heard_of_loss():
-        have_met = notices.meet(WAIT_FACTOR * (patience or inf), exchange.drain, until=notices.has_heard_of_loss)
+        have_all_arrived = notices.meet(
+            WAIT_FACTOR * (patience or inf), exchange.drain, until=notices.has_heard_of_loss
+        )
         if not notices.has_heard_of_loss():
-            return have_met
+            return have_all_arrived
     farewell(notices, notices.others, patience, exchange, with_lost=True)
     return False
 
 
 def die_of(number: int) -> NoReturn:
-    """End this process by a signal: fault-tolerant MPI overlooks an exit code above 0, and others would wait."""
+    """End this process by the signal ``number``.
+
+    Fault-tolerant MPI overlooks an exit code above 0, so after a normal exit the other ranks would wait.
+    """
     sys.stdout.flush()
     sys.stderr.flush()
     signal.signal(number, signal.SIG_DFL)
@@ -215,25 +231,25 @@ def die_of(number: int) -> NoReturn:
 
 def leave_at_once(code: int) -> None:
     """End this process without MPI_Finalize, which might wait for a dead rank."""
-    sys.stdout.flush()  # ``os._exit`` flushes nothing
+    sys.stdout.flush()  # ``os._exit`` flushes nothing.
     sys.stderr.flush()
     os._exit(code)
 
 
 def finalize(code: int, limit: float = LONGEST, warning: str = "") -> None:
-    """Finalise MPI with all other ranks; after ``limit`` seconds log the ``warning`` and leave with ``code``."""
+    """Finalise MPI with all other ranks. If that takes ``limit`` seconds, log ``warning`` and exit with ``code``."""
 
-    def watch() -> None:
-        since = read_waiting_clock()
-        while not finalised.wait(min(limit, LONGEST_GAP)):
-            if read_waiting_clock() - since >= limit:
+    def enforce_limit() -> None:
+        start_time = read_waiting_clock()
+        while not finish_event.wait(min(limit, LONGEST_GAP)):
+            if read_waiting_clock() - start_time >= limit:
                 if warning:
                     logging.getLogger("dmtl").warning("dmtl: warning: %s", warning)
                 leave_at_once(code)
 
     watchdog.disarm()
-    finalised = Event()
-    Thread(target=watch, daemon=True).start()
+    finish_event = Event()
+    Thread(target=enforce_limit, daemon=True).start()
     if not MPI.Is_finalized():
         ctypes.CDLL(MPI.__file__).MPI_Finalize()
-    finalised.set()
+    finish_event.set()

@@ -1,13 +1,13 @@
-"""Stall warnings and patience before round 0, where ranks wait inside collective calls.
+"""Stall warnings and time-outs before round 0, while ranks wait inside collective calls.
 
 Theory of operation
 -------------------
-The main thread cannot leave a collective call, so another one watches the clock while it is ``waiting``. When a warning
-is due or the patience is over, that thread finds out who is missing (``roll_call``). A network cannot begin without one
-of its ranks, so after the patience the job ends.
+The main thread cannot leave a collective call, so another thread watches the clock during the call (``waiting``). When
+a warning is due or the patience is over, that thread finds out which ranks are missing (``roll_call``). A network
+cannot begin without one of its ranks, so after the patience the job ends.
 
 No rank can be asked while MPI starts, while the communicator of the user's program is duplicated, or where the user has
-started MPI for one thread only. Then the lines name no rank.
+started MPI for one thread only. The warnings then name no rank.
 """
 
 from __future__ import annotations
@@ -33,26 +33,26 @@ if TYPE_CHECKING:
 __all__ = ["ask_on", "many_threads", "set_limits", "waiting"]
 
 PAUSE = 0.25
-"""Seconds between two looks."""
+"""The seconds between two polls."""
 ANSWERS = 4
-"""Looks within which a rank that waits too has answered."""
+"""The number of polls within which a rank answers if it is waiting too."""
 LEAST_PATIENCE = 20.0
-"""Seconds: ranks load modules and read data here, which takes longer than any round."""
+"""The minimum time-out in seconds before round 0, where loading modules and data takes longer than any round."""
 START = 600.0
-"""The same while MPI starts; the environment variable DMTL_START_LIMIT takes the place of the patience there."""
+"""The minimum time-out in seconds while MPI starts. The environment variable DMTL_START_LIMIT overrides it."""
 
 _limits = {"stall_warn": 0.0, "patience": 0.0}
 _comm: MPI.Intracomm | None = None
 
 
 def ask_on(comm: MPI.Intracomm | None) -> None:
-    """Name the communicator of the run, on which ranks are asked; None while dmtl has none of its own."""
+    """Set the communicator on which missing ranks are sought, or None while dmtl has no communicator of its own."""
     global _comm
     _comm = comm
 
 
 def set_limits(settings: Mapping[str, Any]) -> None:
-    """Take ``stall_warn`` and ``patience`` from settings that are not checked yet; a wrong value is refused later."""
+    """Take ``stall_warn`` and ``patience`` from unvalidated settings. An invalid value is refused later."""
     from dmtl.experiment.config import Config
 
     for key in _limits:
@@ -64,75 +64,79 @@ def set_limits(settings: Mapping[str, Any]) -> None:
 def many_threads() -> bool:
     """Return whether MPI has started, and any thread may call it at any time."""
     module = sys.modules.get("mpi4py.MPI")
-    running = module and module.Is_initialized() and not module.Is_finalized()
-    return bool(module and running and module.Query_thread() == module.THREAD_MULTIPLE)
+    is_running = module and module.Is_initialized() and not module.Is_finalized()
+    return bool(module and is_running and module.Query_thread() == module.THREAD_MULTIPLE)
 
 
 @contextmanager
 def waiting(starts: bool = False) -> Iterator[None]:
-    """Watch a wait for all other ranks; ``starts``: that of MPI_Init."""
-    over = Event()
-    watch = Thread(target=_watch, args=(over, starts), daemon=True)
-    watch.start()
+    """Warn if the enclosed wait for all other ranks is long, and end the job if it exceeds the time-out.
+
+    ``starts`` is true if the wait is that in MPI_Init.
+    """
+    end_event = Event()
+    watcher = Thread(target=_watch, args=(end_event, starts), daemon=True)
+    watcher.start()
     try:
         yield
     finally:
-        over.set()
-        watch.join()
+        end_event.set()
+        watcher.join()
 
 
-def _watch(over: Event, starts: bool) -> None:
-    since = read_waiting_clock()
-    warning = _limits["stall_warn"] or inf
-    longest = max(_limits["patience"] or inf, START if starts else LEAST_PATIENCE)
-    if starts:
-        longest = float(os.environ.get("DMTL_START_LIMIT", longest))
-    if over.wait(PAUSE):  # This is the usual case.
+def _watch(end_event: Event, is_mpi_init: bool) -> None:
+    """Log stall warnings until ``end_event`` is set, and end the job after the time-out. This runs in a thread."""
+    start_time = read_waiting_clock()
+    warning_seconds = _limits["stall_warn"] or inf
+    timeout = max(_limits["patience"] or inf, START if is_mpi_init else LEAST_PATIENCE)
+    if is_mpi_init:
+        timeout = float(os.environ.get("DMTL_START_LIMIT", timeout))
+    if end_event.wait(PAUSE):  # This is the usual case.
         return
-    call = None
+    roll_call = None
     rank = launcher().rank
-    if not starts:
+    if not is_mpi_init:
         from dmtl.runtime.mpi.roll_call import RollCall
 
         if _comm and many_threads():
-            call = RollCall(_comm)
+            roll_call = RollCall(_comm)
             rank = _comm.rank
 
-    def goes_on(looks: int) -> bool:
-        for _ in range(looks):
-            if call:
-                call.listen()
-            if over.wait(PAUSE):
+    def is_still_waiting(polls: int) -> bool:
+        for _ in range(polls):
+            if roll_call:
+                roll_call.listen()
+            if end_event.wait(PAUSE):
                 return False
         return True
 
-    while goes_on(1):
-        ends = read_waiting_clock() - since > longest
-        if not ends and read_waiting_clock() - since < warning:
+    while is_still_waiting(1):
+        has_timed_out = read_waiting_clock() - start_time > timeout
+        if not has_timed_out and read_waiting_clock() - start_time < warning_seconds:
             continue
-        whom = "other ranks to start MPI" if starts else "other ranks"
-        if call:
-            call.ask()
-            if not goes_on(ANSWERS):
+        awaited_text = "other ranks to start MPI" if is_mpi_init else "other ranks"
+        if roll_call:
+            roll_call.ask()
+            if not is_still_waiting(ANSWERS):
                 return
-            whom = name_ranks(missing) if (missing := call.missing()) else ""
-        waited = read_waiting_clock() - since
-        text = f"rank {rank} has waited {waited:.0f} s for {whom or 'other ranks'} before round 0"
+            awaited_text = name_ranks(missing_ranks) if (missing_ranks := roll_call.missing()) else ""
+        elapsed_seconds = read_waiting_clock() - start_time
+        text = f"rank {rank} has waited {elapsed_seconds:.0f} s for {awaited_text or 'other ranks'} before round 0"
         # The rank that can name the missing one may have begun to wait later, or never.
-        if ends and (whom or waited > 2 * longest):
-            way_out = "DMTL_START_LIMIT=SECONDS" if starts else "a larger --patience"
-            _end(f"{text}, and the job ends. If nothing hangs, give {way_out}.", not starts and many_threads())
-        # Two of each machine do it, because one of them may be the missing one.
-        if whom and (call or local_rank() < 2):
+        if has_timed_out and (awaited_text or elapsed_seconds > 2 * timeout):
+            advice = "DMTL_START_LIMIT=SECONDS" if is_mpi_init else "a larger --patience"
+            _end(f"{text}, and the job ends. If nothing hangs, give {advice}.", not is_mpi_init and many_threads())
+        # Without a roll call two ranks per machine warn, because one of them may be the missing rank.
+        if awaited_text and (roll_call or local_rank() < 2):
             logging.getLogger("dmtl").warning("dmtl: %s.", text)
-        warning *= 2
+        warning_seconds *= 2
 
 
-def _end(reason: str, by_mpi: bool) -> NoReturn:
-    """End the job, also for a rank that is frozen."""
+def _end(reason: str, can_abort: bool) -> NoReturn:
+    """Log ``reason`` and end the job, even if a rank is frozen. With ``can_abort``, MPI_Abort is called."""
     if watchdog.is_first("end"):
         logging.getLogger("dmtl").error("dmtl: error: %s", reason)
-    if by_mpi:
+    if can_abort:
         from dmtl.runtime.mpi._abort import abort_job
 
         abort_job(TransportError.exit_code)

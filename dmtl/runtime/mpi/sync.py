@@ -5,10 +5,10 @@ Theory of operation
 Only neighbours exchange messages: persistent point-to-point requests on a communicator of their own, no pickling, no
 collective operation inside the loop. ``send`` copies the outbox into the mailbox and starts all receives and sends of
 the round; ``receive`` waits until all of them are complete. Sends are complete then too, so the next ``send`` may write
-into the mailbox. What bounds that wait, and what happens to a neighbour that fails, is in ``requests``.
+into the mailbox. ``requests`` describes the time-outs of that wait and the handling of neighbours that fail.
 
 A rank cannot run ahead of its neighbours by more than one round, so a method sees exactly the messages of the present
-round, and a run has the same bits as in the simulator.
+round, and a run is bitwise equal to that in the simulator.
 
 Only ``connect`` and ``close`` are collective. ``close`` needs all ranks to be alive; where one is dead the process ends
 without it.
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 __all__ = ["NeighbourExchange", "RushingExchange", "SynchronousExchange", "connect"]
 
 LARGEST = 2**31 - 1
-"""Most numbers in one message: MPI counts them in a C int."""
+"""The maximum number of elements in one message, because MPI counts them in a C int."""
 
 
 def connect(
@@ -64,13 +64,14 @@ def connect(
     on_return: Callable[[int, int], None] | None = None,
     is_framed: bool = False,
 ) -> NeighbourExchange:
-    """Open the exchange of one rank; collective over ``comm``, which is duplicated and not used afterwards.
+    """Open the synchronous exchange of one rank.
 
-    ``state`` is the one that the loop resumes from, None at the start. After ``patience`` seconds without an answer a
-    neighbour is given up, 0: never; ``on_loss`` is called for each that is. After ``stall_warning`` seconds a rank
-    prints which ranks it waits for, 0: never. ``poll`` is called every 0.02 s during a wait and every 64 rounds. Lost
-    neighbours may return through ``arrivals``, if given, and ``on_return`` is called with such a rank and its first
-    round. ``is_framed`` says that the messages are those of ``_frames``.
+    The call is collective over ``comm``, which is duplicated and not used afterwards. ``state`` is the state that the
+    loop resumes from, or None at the start. After ``patience`` seconds without an answer a neighbour is given up, and
+    ``on_loss`` is called for it. After ``stall_warning`` seconds a rank logs the ranks that it waits for. For both, 0
+    means never. ``poll`` is called every 0.02 s during a wait and every 64 rounds. Lost neighbours may return through
+    ``arrivals``, if given, and ``on_return`` is called with such a rank and its first round. ``is_framed`` is true if
+    each message begins with its length, as in ``_frames``.
 
     Raises TransportError for a message that MPI cannot carry.
     """
@@ -79,13 +80,13 @@ def connect(
         raise TransportError(f"a message of {f} x {d} numbers is too long: MPI carries {LARGEST}. Share less.")
     guard()
     with collective_setup(comm):
-        private = comm.Dup()  # No tag may collide with those of another exchange.
+        private_comm = comm.Dup()  # No tag may collide with those of another exchange.
         comm.Barrier()  # A communicator may be revoked only once all ranks have it.
-    revocable(private)
+    revocable(private_comm)
     mailbox = node.mailbox()
     schedule = node.channel.schedule if node.channel else None
     connections = Connections(
-        private,
+        private_comm,
         node.view,
         mailbox,
         state.view.round if state else 0,
@@ -147,20 +148,20 @@ class SynchronousExchange(NeighbourExchange):
 
 
 class _TrimmedExchange(SynchronousExchange):
-    """The exchange of a ``Group``, whose messages say how long they are. Their unused ends are not sent."""
+    """The exchange of a ``Group``, whose messages begin with their length. The unused end of a buffer is not sent."""
 
     def send(self, outbox: Outbox) -> None:
         """Start the sends and receives. The outbox is not copied, and must stay as it is until ``receive``."""
         assert outbox.edges is not None
         connections = self.connections
-        arrivals = connections.start(self._view.sources, (), per_edge=True)
+        receive_batch = connections.start(self._view.sources, (), per_edge=True)
         sends = []
         for target, message in zip(self._view.targets, outbox.edges, strict=True):
             if target not in self.lost:
                 tag = connections.requests.skip(target)
-                with suppress(MPI.Exception):  # It is dead, which its receive will report.
+                with suppress(MPI.Exception):  # The target is dead, which the receive from it will report.
                     sends.append((target, connections.send_raw(trim_message(message), target, tag)))
-        self._batch = batch_of(arrivals.receives(), sends, arrivals.unmatched)
+        self._batch = batch_of(receive_batch.receives(), sends, receive_batch.unmatched)
 
 
 class RushingExchange(NeighbourExchange):
@@ -182,8 +183,8 @@ class RushingExchange(NeighbourExchange):
         """Wait for this round's messages, and for the last round's of other rushing ranks."""
         connections = self.connections
         self.mailbox.clear()
-        honest = [source for source in self._active(connections.round)[0] if source not in self._rushing]
-        connections.wait(connections.start([*honest, *self._find_rushing()], (), self._per_edge))
+        non_rushing_sources = [source for source in self._active(connections.round)[0] if source not in self._rushing]
+        connections.wait(connections.start([*non_rushing_sources, *self._find_rushing()], (), self._per_edge))
         connections.round += 1
         self._complete(self._per_edge, self._rushing)
         return self.mailbox.open(self._age)
@@ -192,11 +193,13 @@ class RushingExchange(NeighbourExchange):
         """Start this round's sends, once the last round's are complete."""
         self.connections.wait(self._sends)  # They are sent from the mailbox.
         self._per_edge = self.mailbox.post(outbox)
-        active = self._active(self.connections.round - 1)[1]
+        active_targets = self._active(self.connections.round - 1)[1]
         if self.connections.tcp:
-            self.connections.tcp.send(active, self.connections.round - 1, self._per_edge)
-        # To a rushing rank always: the message arrives in the next round, in which the link may be active.
-        self._start_sends([target for target in self._view.targets if target in active or target in self._rushing])
+            self.connections.tcp.send(active_targets, self.connections.round - 1, self._per_edge)
+        # A rushing rank always gets the message, because it arrives in the next round, when the link may be active.
+        self._start_sends(
+            [target for target in self._view.targets if target in active_targets or target in self._rushing]
+        )
 
     def close(self) -> None:
         """Receive the last messages of other rushing ranks, so that none is left over, and free everything."""

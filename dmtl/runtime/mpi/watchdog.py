@@ -1,4 +1,4 @@
-"""Notice before round 0 that a rank has died, where MPI cannot notice it yet.
+"""Detects the death of a rank before round 0, while MPI cannot detect it yet.
 
 Theory of operation
 -------------------
@@ -9,12 +9,12 @@ children, which are the ranks or the shells around them. A rank is dead
 
 * if a child that was there has ended: ranks that leave an unfinished start together call MPI_Finalize, which ends the
   watch on all of them before the first one leaves;
-* or if a child was never there and no other one has come for ``LOOKS`` looks. On a busy machine a look takes longer
+* or if a child was never there and no other one has come for ``LOOKS`` polls. On a busy machine a poll takes longer
   too.
 
-The death of a rank on another machine is noticed by MPI after MPI_Init; in there only ``stalls`` bounds the wait. The
-first rank of a machine to notice a death prints it and leaves with the exit code. The others leave with 0, because MPI
-reports no process that ends with another one.
+The death of a rank on another machine is noticed by MPI after MPI_Init; inside MPI_Init only ``stalls`` bounds the
+wait. The first rank of a machine to notice a death prints it and leaves with the exit code. The others leave with 0,
+because MPI reports no process that ends with another code.
 """
 
 from __future__ import annotations
@@ -34,65 +34,66 @@ from dmtl.runtime.mpi.launchers import parent_of, program_of, variables_of
 __all__ = ["Siblings", "arm", "disarm", "give_up", "is_first"]
 
 PAUSE = 0.25
-"""Seconds between two looks."""
+"""The seconds between two polls."""
 LOOKS = 20
-"""Looks without a new process after which a rank that was never there is dead."""
+"""The number of polls without a new process after which a rank that never appeared counts as dead."""
 
 _over = Event()
 
 
 def arm() -> None:
-    """Begin to watch, where the launcher would not end the job by itself."""
+    """Start the watchdog thread if the job is fault tolerant, since its launcher would not end the job by itself."""
     if fault_tolerant() and not _over.is_set():
         Thread(target=_watch, daemon=True).start()
 
 
 def disarm() -> None:
-    """End the watch: round 0 begins, or all ranks leave."""
+    """Stop the watchdog, because round 0 begins or all ranks leave."""
     _over.set()
 
 
-def give_up(dead: Iterable[int]) -> NoReturn:
-    """Leave because ranks have died before round 0; the first rank of this machine prints which."""
-    ranks = sorted(rank for rank in dead if rank >= 0)
+def give_up(dead_ranks: Iterable[int]) -> NoReturn:
+    """Exit because ranks have died before round 0. The first rank of this machine to do so prints the dead ranks."""
+    ranks = sorted(rank for rank in dead_ranks if rank >= 0)
     _leave(f"{name_ranks(ranks) if ranks else 'a rank'} died before round 0. Start the job again.")
 
 
-def is_first(what: str) -> bool:
-    """Return whether this is the first rank of this machine to ask for ``what`` in this job."""
+def is_first(marker: str) -> bool:
+    """Return whether this is the first rank of this machine to claim ``marker`` in this job, by creating a file."""
     # The launcher deletes this folder when the job ends.
     folder = os.environ.get("PMIX_SERVER_TMPDIR")
     job = os.environ.get("PMIX_NAMESPACE", "")
     try:
-        os.close(os.open(Path(folder or os.devnull, f"dmtl-{what}-{job}"), os.O_CREAT | os.O_EXCL))
+        os.close(os.open(Path(folder or os.devnull, f"dmtl-{marker}-{job}"), os.O_CREAT | os.O_EXCL))
     except FileExistsError:
         return False
-    except OSError:  # It is better said twice than never.
+    except OSError:  # A message had better be printed twice than never.
         return True
     return True
 
 
 def _leave(reason: str) -> NoReturn:
-    first = is_first("end")
-    if first:
+    is_reporter = is_first("end")
+    if is_reporter:
         logging.getLogger("dmtl").error("dmtl: error: %s", reason)
-    os._exit(TransportError.exit_code if first else 0)  # Neither MPI_Finalize nor a thread inside MPI would ever end.
+    # Neither MPI_Finalize nor a thread inside MPI would ever end.
+    os._exit(TransportError.exit_code if is_reporter else 0)
 
 
 def _watch() -> None:
     siblings = Siblings()
     suspects = set[int]()
     while not _over.wait(PAUSE):
-        # Twice, because this rank may be the last one to learn that round 0 has begun.
-        dead = siblings.dead()
-        if dead & suspects:
-            give_up(dead)
-        suspects = dead
+        # A death must be seen twice, because this rank may be the last one to learn that round 0 has begun.
+        dead_ranks = siblings.dead()
+        if dead_ranks & suspects:
+            give_up(dead_ranks)
+        suspects = dead_ranks
     siblings.close()
 
 
 class Siblings:
-    """The ranks of this machine, as children of their launcher."""
+    """Tracks the ranks of this machine, which are the child processes of their launcher."""
 
     def __init__(self) -> None:
         self._job = os.environ.get("PMIX_NAMESPACE", "")
@@ -103,31 +104,31 @@ class Siblings:
             self._launcher = parent_of(self._launcher)
         self._program = program_of(self._launcher)
         self._seen: dict[ProcessWatch, int] = {}
-        """process -> its rank"""
+        """The rank of each watched process."""
         self._others: set[int] = set()
-        """processes that need no other look"""
+        """The IDs of processes that need not be examined again."""
         self._looks = 0
-        """since the last change"""
+        """The number of polls since the last new process appeared."""
 
     def dead(self) -> set[int]:
-        """Return the ranks of this machine that have died, as far as is known; -1 for one of unknown number."""
-        if not self._launcher:  # It is in a name space of its own.
+        """Return the ranks of this machine that are known to have died. A rank of unknown number appears as -1."""
+        if not self._launcher:  # This process is in a PID namespace of its own.
             return set()
         if len(self._seen) < self._number:
             self._looks = 0 if self._find() else self._looks + 1
-        gone = {rank for process, rank in self._seen.items() if process.has_ended()}
-        if not gone and self._looks >= LOOKS:
+        dead_ranks = {rank for process, rank in self._seen.items() if process.has_ended()}
+        if not dead_ranks and self._looks >= LOOKS:
             # The numbers of ranks on other machines are unknown here.
             return self._all - set(self._seen.values()) if len(self._all) == self._number else {-1}
-        return gone
+        return dead_ranks
 
     def close(self) -> None:
-        """Close the handles."""
+        """Close the handles of the watched processes."""
         for process in self._seen:
             process.close()
 
     def _find(self) -> bool:
-        """Look for new children of the launcher; return whether there are any, or one is about to become a rank."""
+        """Watch new child processes of the launcher, and return whether any is a rank or is about to become one."""
         pids = {int(name) for name in os.listdir("/proc") if name.isdecimal()}
         self._others &= pids
         has_new = False
@@ -146,5 +147,5 @@ class Siblings:
 
 
 def _rank(variables: dict[str, str], job: str) -> int | None:
-    """Return the rank that these variables make of a process; None if it is no part of the job."""
+    """Return the rank that a process's environment variables give, or None if the process is not part of ``job``."""
     return int(variables.get("PMIX_RANK", -1)) if variables.get("PMIX_NAMESPACE") == job else None

@@ -1,10 +1,10 @@
-"""Messages of any length between MPI neighbours, for a loop of the user's own, whose models travel in chunks.
+"""Messages of any length between MPI neighbours, for a user's own training loop, whose models travel in chunks.
 
 Theory of operation
 -------------------
-All messages have one tag, so those on an edge arrive in the order in which they were sent, and the caller knows what is
-next. Each is matched before it is received, and received only if it fits. The wait for them is that of ``requests``,
-with its patience, heartbeats and deaths; an edge that is given up carries nothing more.
+All messages have one tag, so those on an edge arrive in the order in which they were sent, and the caller knows which
+message is next. Each is matched before it is received, and received only if it fits. The wait for them is that of
+``requests``, with its patience, heartbeats and deaths; an edge that is given up carries nothing more.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ _TAG = 0
 
 
 class _Rooms(Connections):
-    """Connections whose next messages go wherever the caller has room for them."""
+    """Connections that receive the next message of each source into a buffer that the caller supplies.
+
+    ``rooms`` holds the buffer of each source, and ``lengths`` gets the size in bytes of each message that has arrived.
+    """
 
     rooms: Mapping[int, NDArray[Any]]
     lengths: dict[int, int]
@@ -64,7 +67,10 @@ class _Rooms(Connections):
 
 
 class MpiWire(Exchange):
-    """The edges of one rank. As an exchange, which others may pace, trace and time, a round is one ``play``."""
+    """The edges of one rank, for messages of any length.
+
+    The wire is also an exchange, so that wrappers can pace, trace and time it. Each call of ``play`` is one round.
+    """
 
     def __init__(
         self,
@@ -76,17 +82,20 @@ class MpiWire(Exchange):
         poll: Callable[[], None],
         first_rank: Callable[[int], int] = lambda process: process,
     ) -> None:
-        """Collective over ``comm``, which is duplicated; the rest as for ``sync.connect``."""
+        """The call is collective over ``comm``, which is duplicated. The arguments are as for ``sync.connect``.
+
+        ``first_rank`` maps a process to the rank by which warnings name it.
+        """
         guard()
         with collective_setup(comm):
             self._comm = comm.Dup()
             comm.Barrier()  # A communicator may be revoked only once all ranks have it.
         revocable(self._comm)
-        around = tuple(sorted({*view.sources, *view.targets}))
-        both = view._replace(sources=around, targets=around)
-        empty = Mailbox(both, (0, 0))
+        neighbours = tuple(sorted({*view.sources, *view.targets}))
+        two_way_view = view._replace(sources=neighbours, targets=neighbours)
+        empty_mailbox = Mailbox(two_way_view, (0, 0))
         self._connections = _Rooms(
-            *(self._comm, both, empty, view.round),
+            *(self._comm, two_way_view, empty_mailbox, view.round),
             patience=patience,
             stall_warning=stall_warning,
             on_loss=on_loss,
@@ -95,70 +104,73 @@ class MpiWire(Exchange):
         self._connections.first_rank = first_rank
         self.lost: dict[int, LostEdge] = self._connections.lost
         self.outer: Exchange = self
-        """the outermost exchange around this one"""
+        """The outermost exchange that wraps this one."""
         self._inbox = Mailbox(view, (0, 0)).open()
         self._work: Callable[[], None] = lambda: None
         self._sends: list[tuple[int, MPI.Request]] = []
         self._adrift: list[tuple[MPI.Request, Any]] = []
-        """requests that nobody waits for, and the memory that MPI may still use for them"""
+        """The requests that are no longer awaited, each with the memory that MPI may still use for it."""
 
     @property
     def round(self) -> int:
-        """The number of times that it has played."""
+        """The number of completed rounds."""
         return self._connections.round
 
     def post(self, targets: Sequence[int], message: NDArray[Any], with_lost: bool = False) -> None:
-        """Begin to send a message; ``with_lost`` also over edges that were given up."""
+        """Start to send a message to ``targets``. With ``with_lost``, edges that were given up are used too."""
         for target in targets:
             if with_lost or target not in self.lost:
                 try:
                     self._sends.append((target, self._comm.Isend([message, MPI.BYTE], target, _TAG)))
-                except MPI.Exception:  # It is dead, which the next receive will report.
+                except MPI.Exception:  # The target is dead, which the next receive will report.
                     continue
 
-    def collect(self, rooms: Mapping[int, NDArray[Any]], flush: bool = True) -> dict[int, int]:
-        """Wait for one message of each source, and with ``flush`` for all sends; return the bytes of each."""
+    def collect(self, buffers: Mapping[int, NDArray[Any]], flush: bool = True) -> dict[int, int]:
+        """Receive one message from each source into its buffer, and return the size in bytes of each message.
+
+        With ``flush``, also wait for all sends. Lost sources are missing from the result.
+        """
         connections = self._connections
-        lost = self.lost
-        before = len(self.lost)
-        connections.rooms = rooms
+        losses = self.lost
+        earlier_loss_count = len(self.lost)
+        connections.rooms = buffers
         connections.lengths = {}
         sends, self._sends = (self._sends, []) if flush else ([], self._sends)
-        awaited = [(target, request) for target, request in sends if target not in lost] if lost else sends
-        connections.wait(batch_of((), awaited, {source: _TAG for source in rooms if source not in lost}))
-        if not lost:
+        awaited_sends = [(target, request) for target, request in sends if target not in losses] if losses else sends
+        connections.wait(batch_of((), awaited_sends, {source: _TAG for source in buffers if source not in losses}))
+        if not losses:
             return connections.lengths
-        self._adrift += [(request, None) for target, request in sends if target in lost and request]
-        if len(lost) > before:
-            self._adrift.append((MPI.REQUEST_NULL, rooms))
-        return {source: length for source, length in connections.lengths.items() if source not in lost}
+        self._adrift += [(request, None) for target, request in sends if target in losses and request]
+        if len(losses) > earlier_loss_count:
+            self._adrift.append((MPI.REQUEST_NULL, buffers))
+        return {source: length for source, length in connections.lengths.items() if source not in losses}
 
     def violate(self, target: int, message: NDArray[Any], attack: ProtocolAttack) -> None:
-        """Send what an attack on the transport makes of a message, without waiting for it."""
+        """Send the malformed buffers that a protocol attack makes of a message, without waiting for their delivery."""
         if target in self.lost:
             return
-        self._adrift = [(request, kept) for request, kept in self._adrift if not (request and has_ended(request))]
-        ways = [(self._comm, target)]
+        self._adrift = [(request, memory) for request, memory in self._adrift if not (request and has_ended(request))]
+        destinations = [(self._comm, target)]
         if attack.aside:
             self.post([target], np.zeros(0))
-            ways = list(product(side_channels, [target])) if len(self._adrift) < MOST_ASIDE else []
-        for buffer, (comm, rank) in product(islice(attack.transmit(message.copy()), MOST_SENDS), ways):
+            destinations = list(product(side_channels, [target])) if len(self._adrift) < MOST_ASIDE else []
+        for buffer, (comm, rank) in product(islice(attack.transmit(message.copy()), MOST_SENDS), destinations):
             with suppress(MPI.Exception):  # That rank is dead.
                 self._adrift.append((comm.Isend(buffer, rank, _TAG), buffer))
         if attack.breaks_off:  # It is not reported as a loss, because the attacker wants it.
             self.lost[target] = LostEdge(self.round, "is no longer received from")
 
     def play(self, work: Callable[[], None]) -> None:
-        """Do the work of one exchange."""
+        """Run ``work``, which sends and receives, as one round of the outermost exchange."""
         self._work = work
         self.outer.send(Outbox(()))
         self.outer.receive()
 
     def send(self, outbox: Outbox) -> None:
-        """Do nothing: the work sends."""
+        """Do nothing, because the function that was given to ``play`` sends the messages."""
 
     def receive(self) -> Inbox:
-        """Do the work, and return an inbox without messages."""
+        """Call the function that was given to ``play``, finish the round, and return an empty inbox."""
         self._work()
         if self._sends:
             self.collect({})
@@ -171,7 +183,7 @@ class MpiWire(Exchange):
         self._connections.give_up(rank, why)
 
     def drain(self) -> None:
-        """Discard what lost neighbours still send."""
+        """Discard the messages that lost neighbours still send."""
         self._connections.discard_from_lost()
 
     def close(self) -> None:

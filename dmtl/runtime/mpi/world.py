@@ -1,4 +1,4 @@
-"""Start MPI: whether this process is a rank, and the communicator of all ranks."""
+"""Decides whether this process is an MPI rank, starts MPI, and provides the communicator of all ranks."""
 
 from __future__ import annotations
 
@@ -45,51 +45,51 @@ _SEGMENT_BYTES = 17 * 2**20
 """The free space that Open MPI asks for the shared memory of one rank: 16 MiB and a margin."""
 
 _never = False
-"""whether the user has asked for the simulator"""
+"""Whether the user has asked for the simulator."""
 
 
 def is_rank(transport: object = "auto") -> bool:
-    """Return whether this process is to run as a rank of an MPI job: the one rule of all entry points.
+    """Return whether this process is to run as a rank of an MPI job. All entry points use this rule.
 
-    It is if MPI has connected it to others, or a launcher has started it. Where the environment only hints at one, MPI
-    is started and asked. With a ``transport`` of the simulator, and in a child of a rank, it is not, and MPI is left
-    alone. Raises TransportError as ``world`` does.
+    A process is a rank if MPI has connected it to others, or a launcher has started it. Where the environment only
+    hints at a launcher, MPI is started and asked. With a ``transport`` of the simulator, and in a child of a rank, the
+    process is not a rank, and MPI is not started. Raises TransportError as ``world`` does.
     """
     global _never
-    launched = launcher()
+    launch = launcher()
     _never = str(transport).startswith("simulated")
     if _never:
-        if launched.rank == 1:  # This is the first rank that shows that there are several.
+        if launch.rank == 1:  # This is the first rank that shows that there are several.
             logging.getLogger("dmtl").warning(
                 "dmtl: warning: with --transport %s each process that %s has started runs by itself.",
-                *(transport, launched.name),
+                *(transport, launch.name),
             )
         return False
     if has_started():
         return True
-    return launched.parallel if launched.size else world(not fault_tolerant()).size > 1
+    return launch.parallel if launch.size else world(not fault_tolerant()).size > 1
 
 
 def simulator_named(arguments: Sequence[str]) -> str:
-    """Return the simulator's transport that a command line names, however wrong the rest is; empty if it names none."""
+    """Return the simulated transport that a command line names, or an empty string. The rest may be invalid."""
     match = re.search(r"transport[ =](simulated\S*)", " ".join(arguments))
     return match[1] if match else ""
 
 
 def is_awaited(arguments: Sequence[str]) -> bool:
     """Return whether other processes may wait for this one to start MPI, given the ``arguments`` of ``dmtl``."""
-    runs = list(arguments[:1]) in (["run"], ["fit"]) and "--print-config" not in arguments
-    return runs and not (_never or simulator_named(arguments)) and launcher().parallel
+    starts_run = list(arguments[:1]) in (["run"], ["fit"]) and "--print-config" not in arguments
+    return starts_run and not (_never or simulator_named(arguments)) and launcher().parallel
 
 
 def without_fabrics(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
-    """Return the variable that keeps Open MPI from looking for fast networks, if all ranks are on one machine.
+    """Return the environment variable that stops Open MPI's search for fast networks, if all ranks share a machine.
 
     Such ranks use shared memory, the search takes a second where it finds nothing, and TCP would open a port on every
-    interface. A choice of the user stays.
+    interface. A setting made by the user is left unchanged.
     """
-    here, size = (environment.get(f"OMPI_COMM_WORLD_{name}") for name in ("LOCAL_SIZE", "SIZE"))
-    if not size or here != size or "OMPI_MCA_btl" in environment:
+    local_size, size = (environment.get(f"OMPI_COMM_WORLD_{name}") for name in ("LOCAL_SIZE", "SIZE"))
+    if not size or local_size != size or "OMPI_MCA_btl" in environment:
         return {}
     return {"OMPI_MCA_btl": "^ofi,openib,tcp,uct,usnic"}
 
@@ -97,13 +97,13 @@ def without_fabrics(environment: Mapping[str, str] = os.environ) -> dict[str, st
 def _relocate_segments(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return the variable that moves Open MPI's shared memory into the job's temporary folder, if /dev/shm is small.
 
-    Ranks could otherwise reach each other by TCP only. Each tells the others where its segment is, so they need not
-    decide alike. A choice of the user stays.
+    Ranks could otherwise reach each other by TCP only. Each rank publishes the location of its segment, so they need
+    not decide alike. A setting made by the user is left unchanged.
     """
     ranks = environment.get("OMPI_COMM_WORLD_LOCAL_SIZE", "")
     folder = environment.get("PMIX_SERVER_TMPDIR")
-    is_chosen = any(name.startswith(("OMPI_MCA_btl_sm_", "OMPI_MCA_btl_vader_")) for name in environment)
-    if is_chosen or not (folder and ranks.isdecimal()):
+    is_set_by_user = any(name.startswith(("OMPI_MCA_btl_sm_", "OMPI_MCA_btl_vader_")) for name in environment)
+    if is_set_by_user or not (folder and ranks.isdecimal()):
         return {}
     with suppress(OSError):
         if shutil.disk_usage(_SHARED_MEMORY).free < min(int(ranks) * _SEGMENT_BYTES, shutil.disk_usage(folder).free):
@@ -112,7 +112,7 @@ def _relocate_segments(environment: Mapping[str, str] = os.environ) -> dict[str,
 
 
 def has_started() -> bool:
-    """Return whether this process is one of several that MPI has connected; imports nothing."""
+    """Return whether this process is one of several that MPI has connected. This does not import MPI."""
     module = sys.modules.get("mpi4py.MPI")
     if not (module and module.Is_initialized()) or module.Is_finalized():
         return False
@@ -120,14 +120,14 @@ def has_started() -> bool:
 
 
 def find_mpirun() -> str:
-    """Return the mpirun that a shell would start, else the one beside this Python; empty if there is none."""
+    """Return the path of the mpirun on the PATH, or else of the one beside this Python, or an empty string."""
     return shutil.which("mpirun") or shutil.which("mpirun", path=str(Path(sys.executable).parent)) or ""
 
 
 def world(finalize: bool = True) -> MPI.Intracomm:
-    """Start MPI and return the communicator of all ranks; an uncaught exception then ends the whole job.
+    """Start MPI if necessary, and return the communicator of all ranks. An uncaught exception then ends the job.
 
-    ``finalize``: whether MPI is finalised at the end of the process; with fault tolerance it never needs to be.
+    With ``finalize``, MPI is finalised at the end of the process, which is never needed with fault tolerance.
     Raises TransportError where MPI cannot be loaded, or where the launcher is of another MPI than the one loaded,
     and in a child of a rank.
     """
@@ -147,20 +147,20 @@ def world(finalize: bool = True) -> MPI.Intracomm:
     from mpi4py import MPI
 
     comm = MPI.COMM_WORLD
-    launched = launcher()
+    launch = launcher()
     # Each process would run the whole network by itself, and all would write the same files.
-    if (launched.size > 1 or launched.rank) and comm.size == 1:
-        raise TransportError(mismatch(launched, MPI.Get_library_version()))
+    if (launch.size > 1 or launch.rank) and comm.size == 1:
+        raise TransportError(mismatch(launch, MPI.Get_library_version()))
     guard()
     return comm
 
 
 def _load(finalize: bool) -> None:
-    """Load MPI and start it, if that has not happened, while the other threads of this process run."""
+    """Load and initialise MPI, unless that has been done, without blocking the other threads of this process."""
     import mpi4py
 
     os.environ.update(without_fabrics() | _relocate_segments())
-    # mpi4py would start MPI with Python's global lock held, and then nothing could bound the time that this takes.
+    # mpi4py would start MPI while holding the global interpreter lock, and then no thread could enforce a time-out.
     if "mpi4py.MPI" not in sys.modules and mpi4py.rc.initialize:
         mpi4py.rc.initialize = False
         mpi4py.rc.finalize = finalize
@@ -170,7 +170,7 @@ def _load(finalize: bool) -> None:
         library = ctypes.CDLL(MPI.__file__)
         level = getattr(MPI, f"THREAD_{_choose_thread_level(mpi4py.rc).upper()}")
         with stalls.waiting(starts=True):
-            # What MPI grants may be less: ``stalls.many_threads`` asks before another thread calls it.
+            # MPI may grant a lower level, so ``stalls.many_threads`` checks it before another thread calls MPI.
             if library.MPI_Init_thread(None, None, level, ctypes.byref(ctypes.c_int())):
                 raise RuntimeError("MPI_Init_thread failed")
         for comm in (MPI.COMM_SELF, MPI.COMM_WORLD):  # mpi4py does the same.
@@ -180,7 +180,7 @@ def _load(finalize: bool) -> None:
 
 
 def _choose_thread_level(rc: Any) -> str:
-    """Return the level that the user has asked of mpi4py, in the environment or in ``mpi4py.rc``."""
+    """Return the MPI thread level that the user has requested, in the environment or in ``mpi4py.rc``."""
     if os.environ.get("MPI4PY_RC_THREADS", str(rc.threads)).lower() in ("0", "false", "no", "n", "off"):
         return "single"
     level = os.environ.get("MPI4PY_RC_THREAD_LEVEL") or str(rc.thread_level)
@@ -190,28 +190,28 @@ def _choose_thread_level(rc: Any) -> str:
 
 
 def machine() -> tuple[int, int]:
-    """Return the number of ranks on this machine, and of the cores that any of them may use; collective."""
+    """Return the number of ranks on this machine, and of the cores that any of them may use. The call is collective."""
     from mpi4py import MPI
 
-    here = world().Split_type(MPI.COMM_TYPE_SHARED)
-    own = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else set(range(os.cpu_count() or 1))
-    counts = here.size, len(set().union(*here.allgather(own)))
-    here.Free()
+    machine_comm = world().Split_type(MPI.COMM_TYPE_SHARED)
+    usable_cores = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else set(range(os.cpu_count() or 1))
+    counts = machine_comm.size, len(set().union(*machine_comm.allgather(usable_cores)))
+    machine_comm.Free()
     return counts
 
 
 def guard() -> None:
-    """Have an uncaught exception on this rank end the whole job: the other ranks would wait for ever."""
+    """Make an uncaught exception on this rank end the whole job, since the other ranks would wait for ever."""
     if has_started():
         sys.excepthook = _abort_job
 
 
-def mismatch(launched: Launch, library: str) -> str:
+def mismatch(launch: Launch, library: str) -> str:
     """Return the error message for a launcher of another MPI, under which every process sees itself as rank 0 of 1."""
-    loaded = library.split(",")[0].strip().splitlines()[0]
+    library_name = library.split(",")[0].strip().splitlines()[0]
     return (
-        f"{launched.name} started {launched.size or 'several'} processes, but the MPI library that was loaded is "
-        f"{loaded} and sees 1 rank in each. Start with that library's own mpirun, or install the MPI that your "
+        f"{launch.name} started {launch.size or 'several'} processes, but the MPI library that was loaded is "
+        f"{library_name} and sees 1 rank in each. Start with that library's own mpirun, or install the MPI that your "
         f"launcher belongs to; 'dmtl doctor' shows both. One process by itself runs with --transport simulated."
     )
 
@@ -226,11 +226,11 @@ def _abort_job(kind: type[BaseException], error: BaseException, trace: Traceback
     if not has_started():
         sys.__excepthook__(kind, error, trace)
         return
-    if isinstance(agreed := error.__cause__, AgreedError):
-        if str(agreed):
-            logging.getLogger("dmtl").error("dmtl: error: %s", agreed)
-        finalize(agreed.exit_code)  # It has a limit, for other processes may have caught the error.
-        raise SystemExit(agreed.exit_code)
+    if isinstance(cause := error.__cause__, AgreedError):
+        if str(cause):
+            logging.getLogger("dmtl").error("dmtl: error: %s", cause)
+        finalize(cause.exit_code)  # This has a time-out, as others may have caught the error.
+        raise SystemExit(cause.exit_code)
     rank = MPI.COMM_WORLD.rank
     code = 1
     if isinstance(error, RevokedError):

@@ -1,21 +1,21 @@
-"""One rank that is in no MPI job: ``dmtl launch`` has started it, or it joins a running network.
+"""The backends of a rank outside any MPI job, which ``dmtl launch`` has started or which joins a running network.
 
 Theory of operation
 -------------------
 The ranks of ``dmtl launch`` plan together as MPI ranks do, by way of the launcher (``relay``), and then connect to
 their neighbours. After a signal they run to the latest round that any of them has voted for, if the launcher is there.
 
-For a rank that returns, its own run folder has all that it needs: the configuration, what the ranks agreed on, its
-address book and its checkpoints. A new rank reads them where its neighbours have written them. It connects to every
-neighbour that answers, asks all of them at the same time to take it in, and learns the first round of each edge. It
-begins with the earliest of these: from its newest state, or without one from the median of its neighbours' models.
-In a run with a defence it takes its own initial model instead, so that nothing reaches it unscreened.
-Until an edge begins, that neighbour is silent to it, and it to that neighbour.
+For a rank that returns, its own run folder has all that it needs: the configuration, the answers from the joint
+planning, its address book and its checkpoints. A new rank reads them where its neighbours have written them. It
+connects to every neighbour that answers, asks all of them at the same time to admit it, and learns the first round of
+each edge. It begins with the earliest of these: from its newest state, or without one from the median of its
+neighbours' models. In a run with a defence it takes its own initial model instead, so that nothing reaches it
+unscreened. Until an edge begins, that neighbour is silent to it, and it to that neighbour.
 
-An edge that is lost between two running ranks is made again (``links._connector``), wherever a rank could return.
+An edge that is lost between two running ranks is reconnected (``links._connector``), wherever a rank could return.
 
-Where ranks regroup (``experiment.recovery``) its first messages make all of them start again. It is refused where they
-would have to and cannot, or have too few rounds left.
+Where ranks regroup (``experiment.recovery``) its first messages make all of them start again. A returning rank is
+refused where they would have to start again and cannot, or have too few rounds left.
 
 A rank that all neighbours have left before the last round saves its state and leaves as well, because a signal has
 stopped the run.
@@ -62,13 +62,16 @@ __all__ = ["Closing", "Launched", "Rejoining"]
 
 T = TypeVar("T")
 LAST_MESSAGE = 10.0
-"""Seconds in which the last message of a neighbour must arrive after its answer."""
+"""The seconds within which the last message of a neighbour must arrive after its answer."""
 SILENT = "does not answer"
-"""why a rank that returns has no edge to a neighbour"""
+"""The reason that is recorded when a returning rank cannot connect to a neighbour."""
 
 
 class Closing(msgspec.Struct):
-    """What the launcher needs for the closing lines of a run."""
+    """The facts that the launcher needs for the summary at the end of a run.
+
+    ``judged`` is true if the training loss shows how well the run went.
+    """
 
     folder: str
     ranks: int
@@ -80,7 +83,7 @@ class Closing(msgspec.Struct):
 
 
 class _Tcp(Connected):
-    """A rank all of whose edges are TCP connections."""
+    """The base backend of a rank all of whose edges are TCP connections."""
 
     says_stop = False
     closes = False
@@ -97,13 +100,13 @@ class _Tcp(Connected):
 
     @abstractmethod
     def _meet(self) -> tuple[Arrivals, Mapping[int, Edge]]:
-        """Return the open port, and the edge to each neighbour that answers."""
+        """Connect to the neighbours, and return the listening port and the edge to each neighbour that answers."""
 
     def _show_life(self) -> None:
-        """Take note that this rank has ended a round, or waits for its neighbours."""
+        """Report that this rank has ended a round or is waiting for its neighbours. By default this does nothing."""
 
     def _may_heal(self, round: int) -> bool:
-        """Return whether an edge that was lost may be used again from a round on; the same on all ranks."""
+        """Return whether a lost edge may be used again from ``round`` on. All ranks get the same result."""
         if self._handling.obstacle or round >= self.plan.config.rounds:
             return False
         return not self._handling.regroups or rounds_needed(self.plan, round) <= self.plan.config.rounds
@@ -111,7 +114,7 @@ class _Tcp(Connected):
     def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
         (node,) = self.nodes
         config = self.plan.config
-        arrivals, neighbours = self._meet()
+        arrivals, initial_edges = self._meet()
         mailbox = node.mailbox()
         connector = Connector(arrivals, config.patience, self._may_heal)
         stack.callback(connector.close)
@@ -124,8 +127,8 @@ class _Tcp(Connected):
         )
         edges.stall_warning = config.stall_warn
         for neighbour in sorted({*node.view.sources, *node.view.targets}):
-            if neighbour in neighbours:
-                edges.add(neighbour, *neighbours[neighbour])
+            if neighbour in initial_edges:
+                edges.add(neighbour, *initial_edges[neighbour])
             elif neighbour not in self.plan.conditions.later:
                 self._on_loss(neighbour, LostEdge(self.begin, SILENT))
         if self.admits:
@@ -148,14 +151,14 @@ class _Tcp(Connected):
             return super().play(states)
         except AllLeftError:
             self.abandoned = True
-            return self.before(self.stop)  # The round that has no messages is the one in which the others have stopped.
+            return self.before(self.stop)  # The others have stopped in the round without messages.
 
     def leave(self, states: States) -> None:
         self.exchange.leave()
 
 
 class Launched(_Tcp):
-    """A rank of a network that ``dmtl launch`` begins or resumes."""
+    """The backend of a rank in a network that ``dmtl launch`` begins or resumes."""
 
     command = "dmtl launch -n {size} --"
 
@@ -169,7 +172,7 @@ class Launched(_Tcp):
         return True
 
     def take(self, plan: Plan, ways: Sequence[Way] = ()) -> Plan:
-        """Refuse more ranks than processes as well."""
+        """Check and return the plan as the base class does, and also refuse more ranks than processes."""
         ranks = plan.topology.size - len(plan.conditions.later)
         plan = super().take(plan, ways)
         if self.has_groups(plan):
@@ -179,7 +182,7 @@ class Launched(_Tcp):
         return plan
 
     def compare(self, error: DmtlError | None, identity: str = "", shape: tuple[int, int] = (0, 0)) -> None:
-        """Leave an error or a difference to the launcher, which reports the first."""
+        """Raise AgreedError if this rank has an ``error`` or the ranks differ. The launcher reports the first error."""
         if error is None:
             runs = self._ask("run", (identity, shape), tuple[str, tuple[int, int]])
             if not (text := disagreement([digest for digest, _ in runs], [shape for _, shape in runs])):
@@ -191,8 +194,11 @@ class Launched(_Tcp):
         """Return the ``numbers`` of each rank."""
         return self._ask("numbers", list(numbers), list[int])
 
-    def _ask(self, topic: str, fact: T, kind: type[T]) -> list[T]:
-        return [msgspec.json.decode(one, type=kind) for one in self._relay.exchange(topic, msgspec.json.encode(fact))]
+    def _ask(self, topic: str, value: T, kind: type[T]) -> list[T]:
+        """Send ``value`` to all ranks through the launcher, and return the value of each rank, decoded as ``kind``."""
+        return [
+            msgspec.json.decode(answer, type=kind) for answer in self._relay.exchange(topic, msgspec.json.encode(value))
+        ]
 
     def _meet(self) -> tuple[Arrivals, Mapping[int, Edge]]:
         (node,) = self.nodes
@@ -200,9 +206,11 @@ class Launched(_Tcp):
         neighbours = sorted(rank for rank in {*node.view.sources, *node.view.targets} if rank < relay.size)
         keys = relay.keys(neighbours)
         try:
-            listener, own = listen(self.address, self._port)
-            contacts = relay.exchange("ports", msgspec.json.encode(own))
-            book = AddressBook(relay.rank, own, keys, {rank: [_contact(rank, contacts[rank])] for rank in neighbours})
+            listener, local_contact = listen(self.address, self._port)
+            contacts = relay.exchange("ports", msgspec.json.encode(local_contact))
+            book = AddressBook(
+                relay.rank, local_contact, keys, {rank: [_contact(rank, contacts[rank])] for rank in neighbours}
+            )
             arrivals = Arrivals(listener, book, self.plan.run_identity)
             edges = meet(node, Connector(arrivals, START), self.begin)
         except DmtlError as error:
@@ -226,7 +234,7 @@ class Launched(_Tcp):
         self._relay.show_life()
 
     def report(self, site: Site) -> None:
-        """Tell the launcher, which writes the closing lines."""
+        """Send this rank's outcome to the launcher, which writes the summary of the run."""
         self._relay.report(site)
 
     def on_signal(self, round: int, number: int) -> None:
@@ -235,22 +243,25 @@ class Launched(_Tcp):
 
     def stop_together(self, states: States) -> States:
         """Run to the latest round that any rank has voted for, if all vote in time."""
-        mine = self.signals.round
-        last = max([mine, *(vote for vote in self._relay.votes() if vote <= mine + self.reach)])
-        self.stop.round = min(last, self.plan.config.rounds)
+        own_vote = self.signals.round
+        latest_vote = max([own_vote, *(vote for vote in self._relay.votes() if vote <= own_vote + self.reach)])
+        self.stop.round = min(latest_vote, self.plan.config.rounds)
         return states if self.abandoned else self.play(states)
 
     def exit(self, code: int) -> None:
-        """Tell the launcher that this end is no failure, where there was nothing to run."""
+        """Notify the launcher that a successful exit before round 0 is no failure, as when there was nothing to run."""
         if not code:
             self._relay.begin(b"")
 
 
 class Rejoining(_Tcp):
-    """A rank that takes part in a network whose other ranks are running."""
+    """The backend of a rank that joins, or returns to, a network whose other ranks are running."""
 
     def __init__(self, config: Config, rank: int) -> None:
-        """Plan alone, from what the others agreed on, and ask the neighbours. This sets ``plan`` and ``state``."""
+        """Plan the run from the stored answers of the other ranks, and connect to the neighbours.
+
+        This sets ``plan`` and ``state``.
+        """
         folder = run_folder(config)
         if not 0 <= rank < config.ranks:
             raise ConfigError(f"rank is {rank}. The run in {folder} has ranks 0 .. {config.ranks - 1}.")
@@ -267,10 +278,10 @@ class Rejoining(_Tcp):
                 "a compressor with feedback needs the same copies on both ends of a link, and a rank that joins has "
                 "none. Resume the run as a whole."
             )
-        handled = handling(plan, node)
-        if handled.obstacle and (rank not in plan.conditions.later or rank in list_ranks(folder)):
+        recovery = handling(plan, node)
+        if recovery.obstacle and (rank not in plan.conditions.later or rank in list_ranks(folder)):
             raise CompatibilityError(
-                f"rank {rank} cannot return: {handled.obstacle}. Once the run has ended, resume it as a whole from "
+                f"rank {rank} cannot return: {recovery.obstacle}. Once the run has ended, resume it as a whole from "
                 f"the last checkpoint of all ranks, or start a new one."
             )
         self._arrivals = reopen_port(folder, node, plan.run_identity)
@@ -279,29 +290,33 @@ class Rejoining(_Tcp):
             self._neighbours = find_running(folder, node, connector)
         finally:
             connector.hang_up()
-        last = max(edge.first for edge in self._neighbours.values())
-        if handled.regroups and rounds_needed(plan, last) > config.rounds:
-            # It ends before its first message, so the others have seen no change.
+        join_round = max(edge.first for edge in self._neighbours.values())
+        if recovery.regroups and rounds_needed(plan, join_round) > config.rounds:
+            # This rank ends before its first message, so the others have seen no change.
             for edge in self._neighbours.values():
                 edge.link.close()
             raise CompatibilityError(
-                f"rank {rank} is too late: all ranks would start again, and round {last} of {config.rounds} has come. "
-                f"Once they have ended: dmtl run --resume {folder} --rounds {rounds_needed(plan, config.rounds)}"
+                f"rank {rank} is too late: all ranks would start again, and round {join_round} of {config.rounds} "
+                f"has come. Once they have ended: dmtl run --resume {folder} "
+                f"--rounds {rounds_needed(plan, config.rounds)}"
             )
         self._saved = Saved(folder)
         self.state = self._state(node, min(edge.first for edge in self._neighbours.values()))
 
-    def _state(self, node: Node, first: int) -> NodeState:
-        """Return the state to begin with: the newest that was saved, else one at the neighbours' models."""
+    def _state(self, node: Node, first_round: int) -> NodeState:
+        """Return this rank's state for round ``first_round``, from its newest checkpoint if it has one.
+
+        Otherwise the state has the median of the neighbours' models, or the rank's initial model in a defended run.
+        """
         models = [_model(node, edge.link) for edge in self._neighbours.values()]
         if self._saved.rounds(node.view.rank):
-            return self._saved.load(node, first, self.plan)
-        known = [model for model in models if model is not None and np.isfinite(model).all()]
+            return self._saved.load(node, first_round, self.plan)
+        finite_models = [model for model in models if model is not None and np.isfinite(model).all()]
         # These models have passed no screen, and the few neighbours that answer may be mostly Byzantine.
         is_threatened = self.plan.guarantee or self.plan.weakness
         is_defended = (is_threatened and screens_itself(self.plan)) or not node.screen.linear
-        state = node.start(np.median(known, axis=0) if known and not is_defended else None)
-        return state._replace(view=node.at_round(state.view._replace(round=first)))
+        state = node.start(np.median(finite_models, axis=0) if finite_models and not is_defended else None)
+        return state._replace(view=node.at_round(state.view._replace(round=first_round)))
 
     def compare(self, error: DmtlError | None, identity: str = "", shape: tuple[int, int] = (0, 0)) -> None:
         """Do nothing: this rank begins alone, and raises its own errors."""
@@ -309,24 +324,24 @@ class Rejoining(_Tcp):
     def _meet(self) -> tuple[Arrivals, Mapping[int, Edge]]:
         rank = self.unit.view.rank
         self.run.tell(f"rank {rank} takes part from round {self.begin} on")
-        saved = [round for round in self._saved.rounds(rank) if round <= self.begin]
-        self.run.note("joined", round=self.begin, saved=max(saved, default=None))
+        checkpoint_rounds = [round for round in self._saved.rounds(rank) if round <= self.begin]
+        self.run.note("joined", round=self.begin, saved=max(checkpoint_rounds, default=None))
         for neighbour, edge in sorted(self._neighbours.items()):
             self.on_return(neighbour, edge.first)
         return self._arrivals, self._neighbours
 
 
-def _contact(rank: int, fact: bytes) -> Contact:
+def _contact(rank: int, content: bytes) -> Contact:
     try:
-        return msgspec.json.decode(fact, type=Contact)
+        return msgspec.json.decode(content, type=Contact)
     except msgspec.DecodeError as error:
         raise ConfigError(f"rank {rank} says nothing intelligible about its port: {error}.") from None
 
 
 def _model(node: Node, link: Link) -> Vec | None:
-    """Receive a neighbour's last message; return its model, None if the method's messages hold none."""
+    """Receive a neighbour's last message and return its model, or None unless an uncompressed model arrives."""
     message = link.wait(LAST_MESSAGE)
-    plain = node.channel is None or node.channel.compressor is None
-    if message is None or not plain or node.message_shape != (1, node.task.dim):
+    is_uncompressed = node.channel is None or node.channel.compressor is None
+    if message is None or not is_uncompressed or node.message_shape != (1, node.task.dim):
         return None
     return np.frombuffer(message, node.dtype)

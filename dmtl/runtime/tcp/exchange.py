@@ -1,7 +1,7 @@
 """Synchronous rounds over TCP, for a rank that is in no MPI job.
 
-Messages, rounds and bits are those of ``mpi.sync``. A rushing attacker receives before it sends, and of other rushing
-ranks it receives the messages of the last round.
+Messages and rounds are those of ``mpi.sync``, and the results are bitwise equal. A rushing attacker receives before it
+sends, and of other rushing ranks it receives the messages of the last round.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class TcpExchange(Exchange):
     """The exchange of a rank all of whose edges are TCP connections."""
 
     def __init__(self, node: Node, mailbox: Mailbox, edges: Edges, round: int, on_round: Callable[[], None]) -> None:
-        """``round`` is the first one; ``on_round`` is called after each."""
+        """``round`` is the first round, and ``on_round`` is called after each round."""
         self._on_round = on_round
         self.edges = edges
         self.mailbox = mailbox
@@ -38,7 +38,7 @@ class TcpExchange(Exchange):
         self._age = np.array([source in self._rushing for source in node.view.sources], dtype=np.int64)
         self._per_edge = False
         self._has_messages = bool(node.message_shape[0])
-        """without any, each rank terminates in a round of its own"""
+        """Whether the method sends messages. Without them, ranks may terminate in different rounds."""
 
     @property
     def lost(self) -> dict[int, LostEdge]:
@@ -53,7 +53,7 @@ class TcpExchange(Exchange):
         self.edges.send({*targets, *self._always(self._view.targets)}, round, self._per_edge)
 
     def receive(self) -> Inbox:
-        """Wait until all messages of the round are received; raise AllLeftError if no neighbour runs on."""
+        """Wait until all messages of the round are received. Raise AllLeftError if all neighbours have left."""
         self.mailbox.clear()
         sources = self._active(self.round)[0]
         self.edges.receive({*sources, *self._always(self._view.sources)}, self.round, self._rushing)
@@ -69,8 +69,12 @@ class TcpExchange(Exchange):
         self.edges.leave()
 
     def close(self) -> None:
-        """Leave; nothing else is to be freed."""
+        """Do nothing, because ``leave`` has closed all links."""
 
     def _always(self, ranks: tuple[int, ...]) -> set[int]:
-        """Return the rushing ones: their messages arrive a round later, in which the link may be active."""
+        """Return the rushing attackers among ``ranks``, or none if this rank is not rushing itself.
+
+        Edges between rushing attackers are used in every round: their messages arrive a round later, when the link may
+        be active.
+        """
         return {rank for rank in ranks if rank in self._rushing}

@@ -1,9 +1,9 @@
 """Starts the ranks of one host for a network without MPI: ``python -m dmtl.runtime.tcp.host``.
 
-It talks to ``dmtl launch`` in lines of JSON on standard input and output: it gets the ranks that it is to start, and
-starts one process for each. From then on it passes on questions and exit codes to the launcher, and answers and signals
-to the ranks; see ``relay``. It also says every second that it is there. If the launcher or its host is gone after round
-0 has begun, the ranks go on and nothing is lost but their output.
+This program communicates with ``dmtl launch`` in lines of JSON on standard input and output. It receives the ranks that
+it is to start, and starts one process for each. From then on it passes on questions and exit codes to the launcher, and
+answers and signals to the ranks; see ``relay``. It also sends a heartbeat every second. If the launcher or its host is
+gone after round 0 has begun, the ranks go on and nothing is lost but their output.
 
 A rank asks for the ``KEYS`` of its own edges, and the answer goes to that rank alone. So a host learns no other keys,
 and their number does not grow with the network.
@@ -30,61 +30,61 @@ __all__ = ["ALIVE", "BEGIN", "KEYS", "PULSE", "SITE", "STOP", "Answers", "Orders
 
 BEGIN = "begin"
 STOP = "stop"
-"""topics of the last question before round 0, and of the only one after it"""
+"""``BEGIN`` is the topic of the last question before round 0, and ``STOP`` that of the only question after it."""
 KEYS = "keys"
-"""topic of the question for the keys of a rank's edges"""
+"""The topic of the question for the keys of a rank's edges."""
 ALIVE = "alive"
 SITE = "site"
-"""topics that need no answer: a rank makes progress, and what has become of it at its end"""
+"""The topics that need no answer: ``ALIVE`` reports a rank's progress, and ``SITE`` its outcome at the end."""
 PULSE = 1.0
-"""seconds between two signs of life"""
+"""The seconds between two heartbeats."""
 LAST_WORDS = 2.0
-"""seconds for which the output of a rank that has ended is waited for: a child of it may hold the pipe"""
+"""The seconds to wait for the output of a rank that has ended. A child process of the rank may keep the pipe open."""
 _SAYING = Lock()
 
 
 class Orders(msgspec.Struct):
-    """First line of the launcher."""
+    """The launcher's first message to a host, which names the ranks to start and how to start them."""
 
     ranks: list[int]
     size: int
     arguments: list[str]
-    """of ``dmtl run``"""
+    """The command-line arguments of ``dmtl run``."""
     folder: str
-    """where to start the ranks"""
+    """The working directory of the ranks."""
     environment: dict[str, str]
     port: int = 0
-    """that of the first rank, and the others take the following ones; 0: any"""
+    """The port of the host's first rank. The other ranks take the following ports, and 0 means any free ports."""
 
 
 class Question(msgspec.Struct):
-    """What a rank says to all others."""
+    """A message from a rank to the launcher: usually its part, ``fact``, of an all-gather on a ``topic``."""
 
     topic: str
     fact: bytes
     exit_code: int = 0
-    """above 0: the fact is an error"""
+    """If this is above 0, ``fact`` is an error message."""
 
 
 class Answers(msgspec.Struct):
-    """A further line of the launcher: the facts of all living ranks, or a signal for them."""
+    """A later message from the launcher to a host: the gathered facts of all living ranks, or a signal for them."""
 
     facts: list[bytes] = []
     signal: int = 0
     rank: int | None = None
-    """the only rank that gets this line; None: all get it"""
+    """The only rank that gets this message, or None if all ranks get it."""
 
 
 class Report(msgspec.Struct):
-    """A line of a host: a rank asks or has ended, or the host is still there."""
+    """A message from a host to the launcher: a rank's question, a rank's exit code, or a heartbeat of the host."""
 
     rank: int | None = None
-    """None: a sign of life of the host"""
+    """The rank that this report is about, or None for a heartbeat of the host."""
     question: Question | None = None
     exit_code: int = 0
-    """negative for a signal"""
+    """The exit code of a rank that has ended. It is negative if a signal has killed the rank."""
     active: list[int] = []
-    """the ranks that have made progress since the last sign of life"""
+    """The ranks that have made progress since the last heartbeat."""
 
 
 def main() -> None:
@@ -98,48 +98,51 @@ def main() -> None:
         return
     os.environ.update(orders.environment)
     ranks: dict[int, tuple[subprocess.Popen[bytes], socket]] = {}
-    active: set[int] = set()
-    Thread(target=_show_life, args=(active,), daemon=True).start()
+    active_ranks: set[int] = set()
+    Thread(target=_show_life, args=(active_ranks,), daemon=True).start()
     for local_rank, rank in enumerate(orders.ranks):
-        ours, theirs = socketpair()
+        host_end, rank_end = socketpair()
         port = orders.port + local_rank if orders.port else 0
-        assignment = {"rank": rank, "size": orders.size, "place": local_rank, "relay": theirs.fileno(), "port": port}
+        assignment = {"rank": rank, "size": orders.size, "place": local_rank, "relay": rank_end.fileno(), "port": port}
         process = subprocess.Popen(
             [sys.executable, "-m", "dmtl", "run", *orders.arguments],
             env={**os.environ, RANK_ASSIGNMENT: msgspec.json.encode(assignment).decode()},
-            pass_fds=[theirs.fileno()],
+            pass_fds=[rank_end.fileno()],
             stdin=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
-            start_new_session=True,  # What ends the connection to the launcher must not end the ranks.
+            start_new_session=True,  # The loss of the connection to the launcher must not end the ranks.
         )
-        theirs.close()
-        ranks[rank] = process, ours
+        rank_end.close()
+        ranks[rank] = process, host_end
     Thread(target=_obey, args=(ranks,), daemon=True).start()
-    waiting = [Thread(target=_attend, args=(rank, process, relay, active)) for rank, (process, relay) in ranks.items()]
-    for thread in waiting:
+    supervisors = [
+        Thread(target=_attend, args=(rank, process, relay, active_ranks)) for rank, (process, relay) in ranks.items()
+    ]
+    for thread in supervisors:
         thread.start()
-    for thread in waiting:
+    for thread in supervisors:
         thread.join()
     os._exit(0)  # A thread still reads standard input.
 
 
-def _say(line: Report) -> None:
+def _say(report: Report) -> None:
     with _SAYING, suppress(OSError):  # The launcher is gone.
-        sys.stdout.buffer.write(msgspec.json.encode(line) + b"\n")
+        sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
         sys.stdout.buffer.flush()
 
 
-def _show_life(active: set[int]) -> None:
+def _show_life(active_ranks: set[int]) -> None:
+    """Send the launcher a heartbeat every second, with the ranks that have made progress since the last one."""
     while True:
-        _say(Report(active=[active.pop() for _ in range(len(active))]))
+        _say(Report(active=[active_ranks.pop() for _ in range(len(active_ranks))]))
         sleep(PULSE)
 
 
-def _attend(rank: int, process: subprocess.Popen[bytes], relay: socket, active: set[int]) -> None:
+def _attend(rank: int, process: subprocess.Popen[bytes], relay: socket, active_ranks: set[int]) -> None:
     """Pass on the questions and the output of a rank, and then its exit code."""
     threads = [
-        Thread(target=_ask, args=(rank, relay, active), daemon=True),
+        Thread(target=_ask, args=(rank, relay, active_ranks), daemon=True),
         Thread(target=_pass_on, args=(process.stderr,), daemon=True),
     ]
     for thread in threads:
@@ -150,18 +153,19 @@ def _attend(rank: int, process: subprocess.Popen[bytes], relay: socket, active: 
     _say(Report(rank, exit_code=code))
 
 
-def _ask(rank: int, relay: socket, active: set[int]) -> None:
+def _ask(rank: int, relay: socket, active_ranks: set[int]) -> None:
+    """Forward a rank's questions to the launcher, and record its heartbeats in ``active_ranks``."""
     with suppress(OSError, msgspec.DecodeError):
         for line in relay.makefile("rb"):
             question = msgspec.json.decode(line, type=Question)
             if question.topic == ALIVE:
-                active.add(rank)
+                active_ranks.add(rank)
             else:
                 _say(Report(rank, question))
 
 
 def _pass_on(output: IO[bytes]) -> None:
-    """Pass on what a rank prints, for as long as somebody reads it."""
+    """Copy a rank's output to standard error, and discard it once that can no longer be written."""
     for line in output:
         with suppress(OSError):
             sys.stderr.buffer.write(line)
@@ -169,7 +173,7 @@ def _pass_on(output: IO[bytes]) -> None:
 
 
 def _obey(ranks: Mapping[int, tuple[subprocess.Popen[bytes], socket]]) -> None:
-    """Send the answers and signals of the launcher to the ranks of this host, and hang up when it does."""
+    """Forward the launcher's answers and signals to this host's ranks, and disconnect them when the launcher does."""
     with suppress(OSError, msgspec.DecodeError):
         for line in sys.stdin:
             answers = msgspec.json.decode(line, type=Answers)

@@ -1,4 +1,4 @@
-"""How a rank outside of any MPI job finds its neighbours: all at the start of a network, or those that run already."""
+"""Connects a rank outside any MPI job to its neighbours, at the start of a network or when it joins a running one."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from dmtl.runtime.links.link import Link
 __all__ = ["Edge", "RankAssignment", "find_running", "meet", "reopen_port"]
 
 START = 120.0
-"""Seconds in which all ranks of a network must start."""
+"""The seconds within which all ranks of a network must start."""
 HEAD_START = 1.0
-"""Seconds for which only the higher rank of each edge calls, so that most edges need one connection."""
+"""The seconds for which only the higher rank of each edge calls, so that most edges need one connection."""
 PAUSE = 1e-3
-"""Seconds between two looks for arrivals."""
+"""The seconds between two polls for new connections."""
 
 
 class Edge(NamedTuple):
@@ -34,54 +34,61 @@ class Edge(NamedTuple):
 
     link: Link
     first: int
-    """the round from which on it is used"""
+    """The first round in which the link is used."""
 
 
 class RankAssignment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What the launcher tells one rank of a network without MPI."""
+    """The rank, socket and port that the launcher assigns to one process of a network without MPI."""
 
     rank: int
     size: int
     place: int
-    """its number among the ranks of its host"""
+    """The index of this rank among the ranks of its host."""
     relay: int
-    """descriptor of its socket to the launcher"""
+    """The file descriptor of the socket that leads to the launcher."""
     port: int = 0
-    """where it is to listen; 0: on any port"""
+    """The port on which the rank is to listen, or 0 for any free port."""
 
 
-def meet(node: Node, connector: Connector, first: int) -> dict[int, Edge]:
-    """Return the edge to each neighbour with a contact, from round ``first`` on; TransportError if one is missing."""
+def meet(node: Node, connector: Connector, first_round: int) -> dict[int, Edge]:
+    """Connect to every neighbour in the address book, and return the edges, which are used from round ``first_round``
+    on.
+
+    Raises TransportError if a neighbour cannot be connected in time.
+    """
     book = connector.arrivals.book
     assert book.own
     edges: dict[int, Edge] = {}
-    began = last_success = read_waiting_clock()
+    start_time = last_success = read_waiting_clock()
     # A neighbour that this rank cannot reach tries the addresses of this host one after the other.
-    grace = CONNECT * (1 + len(book.own.hosts))
-    while missing := book.contacts.keys() - edges.keys():
+    grace_seconds = CONNECT * (1 + len(book.own.hosts))
+    while missing_ranks := book.contacts.keys() - edges.keys():
         connector.refuse_outdated()
         now = read_waiting_clock()
-        if now - last_success > (grace if missing <= connector.failures.keys() else START):
-            other = book.contacts[min(missing)][0]
+        if now - last_success > (grace_seconds if missing_ranks <= connector.failures.keys() else START):
+            contact = book.contacts[min(missing_ranks)][0]
             raise TransportError(
-                f"ranks {book.rank} and {min(missing)} cannot connect in either direction: they listen on port "
-                f"{book.own.port} of {', '.join(book.own.hosts)} and port {other.port} of {', '.join(other.hosts)}. "
+                f"ranks {book.rank} and {min(missing_ranks)} cannot connect in either direction: they listen on port "
+                f"{book.own.port} of {', '.join(book.own.hosts)} and port {contact.port} of "
+                f"{', '.join(contact.hosts)}. "
                 f"Open a port on one of the hosts and give it as --port, or give the --interface of a common network."
             )
-        connector.call([neighbour for neighbour in missing if neighbour < book.rank or now - began > HEAD_START])
-        connector.ask(first)
-        for connection in connector.collect(missing, first):
-            edges[connection.neighbour] = Edge(Link(connection.socket, node.message_bytes), first)
+        connector.call(
+            [neighbour for neighbour in missing_ranks if neighbour < book.rank or now - start_time > HEAD_START]
+        )
+        connector.ask(first_round)
+        for connection in connector.collect(missing_ranks, first_round):
+            edges[connection.neighbour] = Edge(Link(connection.socket, node.message_bytes), first_round)
             last_success = now
         sleep(PAUSE)
     return edges
 
 
 def reopen_port(folder: Path, node: Node, identity: str) -> Arrivals:
-    """Open the port of a rank that returns or joins; raise TransportError if ``folder`` has no neighbour to reach.
+    """Open the port of a rank that returns or joins. Raise TransportError if ``folder`` has no neighbour to reach.
 
-    It listens on all addresses if its neighbours do, else on the one that leads to them. It takes its former port if
-    that is free, because neighbours behind a firewall call it there.
+    The rank listens on all addresses if its neighbours do, else on the one that leads to them. It takes its former port
+    if that is free, because neighbours behind a firewall call it there.
     """
     rank = node.view.rank
     book = AddressBook.read(folder, rank, {*node.view.sources, *node.view.targets})
@@ -91,17 +98,17 @@ def reopen_port(folder: Path, node: Node, identity: str) -> Arrivals:
             f"others run, which 'dmtl launch' or mpirun --with-ft ulfm have started. To go on with a run that has "
             f"ended: dmtl run --resume {folder}"
         )
-    known = [contact for contacts in book.contacts.values() for contact in contacts]
-    if all(not contact.routes() and all(map(is_loopback, contact.hosts)) for contact in known):
+    neighbour_contacts = [contact for contacts in book.contacts.values() for contact in contacts]
+    if all(not contact.routes() and all(map(is_loopback, contact.hosts)) for contact in neighbour_contacts):
         raise TransportError(
             f"rank {rank} cannot reach {name_ranks(sorted(book.contacts))}: the job in {folder} is on another "
             "machine, and listens on its loopback only. Start the rank there, or start or resume the job with "
             "--interface all."
         )
     address = ""
-    if all(len(contact.hosts) == 1 for contact in known):
-        sources = [source_address(route) for contact in known for route in contact.routes()]
-        address = min(filter(None, sources), key=is_loopback, default="")
+    if all(len(contact.hosts) == 1 for contact in neighbour_contacts):
+        source_addresses = [source_address(route) for contact in neighbour_contacts for route in contact.routes()]
+        address = min(filter(None, source_addresses), key=is_loopback, default="")
     listener = None
     if book.own:
         with suppress(TransportError):
@@ -112,14 +119,15 @@ def reopen_port(folder: Path, node: Node, identity: str) -> Arrivals:
 
 
 def find_running(folder: Path, node: Node, connector: Connector) -> dict[int, Edge]:
-    """Return the edge to each neighbour that runs and takes this rank in; raise TransportError if there is none.
+    """Return the edge to each running neighbour that admits this rank. Raise TransportError if there is none.
 
-    Neighbours that this rank cannot reach call it themselves. It waits for that only if it has no other edge.
+    Neighbours that this rank cannot reach call it themselves. This rank waits for such calls only if it has no other
+    edge.
     """
     book = connector.arrivals.book
-    # All are asked at the same time, because from then on each of them waits for this rank.
-    while untried := [neighbour for neighbour in book.contacts if not connector.has_tried(neighbour)]:
-        connector.call(untried)
+    # All neighbours get the offer at the same time, because from then on each of them waits for this rank.
+    while untried_neighbours := [neighbour for neighbour in book.contacts if not connector.has_tried(neighbour)]:
+        connector.call(untried_neighbours)
         connector.collect((), RETURNING)
         sleep(PAUSE)
     connector.refuse_outdated()
@@ -137,7 +145,10 @@ def find_running(folder: Path, node: Node, connector: Connector) -> dict[int, Ed
 
 
 def _collect_edges(node: Node, connector: Connector, seconds: float) -> dict[int, Edge]:
-    """Return the edges of a returning rank once all that it has asked have answered; wait ``seconds`` for a first."""
+    """Return the edges of a returning rank once all its offers are answered.
+
+    If there is no edge by then, wait up to ``seconds`` for a first one.
+    """
     edges: dict[int, Edge] = {}
     deadline = read_waiting_clock() + seconds
     neighbours = set(connector.arrivals.book.keys)

@@ -1,14 +1,14 @@
-"""How the ranks of ``dmtl launch`` ask each other: by way of their hosts and the launcher.
+"""Collective operations for the ranks of ``dmtl launch``, which are relayed through their hosts and the launcher.
 
 Theory of operation
 -------------------
 A rank writes a ``Question`` to its host, which passes it on. Once every living rank has asked, the launcher sends all
-of them the ``Answers``. It reads no data and plans nothing.
+of them the ``Answers``. The launcher reads no data and plans nothing.
 
-Before round 0 a rank that has an error, or has ended, makes the launcher report that once and hang up, and the other
-ranks leave in silence. The last such question is ``BEGIN``. From then on ranks need no launcher: they ask it only for a
-common round after a signal, and wait ``VOTING`` seconds at most. They tell it that they are alive, and at their end
-what has become of their edges and their model.
+Before round 0 a rank that has an error, or has ended, makes the launcher report that once and disconnect, and the other
+ranks exit without a message. The last such question is ``BEGIN``. From then on ranks need no launcher: they ask it only
+for a common round after a signal, and wait ``VOTING`` seconds at most. They also send it heartbeats, and at their end
+the final status of their edges and their model.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Relay(Collective):
     """The connection of one rank to the launcher."""
 
     def __init__(self, rank: int, size: int, descriptor: int) -> None:
-        """``descriptor`` is that of the socket to the host's process."""
+        """``descriptor`` is the file descriptor of the socket to the host's process."""
         super().__init__(rank, size)
         self._socket = socket(fileno=descriptor)
         self._socket.set_inheritable(False)
@@ -45,56 +45,57 @@ class Relay(Collective):
         self._next_pulse = 0.0
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
-        """Return the facts of all ranks; raise AgreedError if the launcher has hung up."""
+        """Send ``fact`` to all ranks, and return the fact of each. Raise AgreedError if the launcher is gone."""
         self._say(Question(topic, fact))
         if len(facts := self._answers()) != self.size:
             raise AgreedError("", TransportError.exit_code)
         return facts
 
     def keys(self, neighbours: Sequence[int]) -> dict[int, bytes]:
-        """Return the key of the edge to each neighbour; raise as ``exchange`` does."""
+        """Return the key of the edge to each neighbour. Raise AgreedError if the launcher has disconnected."""
         self._say(Question(KEYS, msgspec.json.encode(neighbours)))
         if len(keys := self._answers()) != len(neighbours):
             raise AgreedError("", TransportError.exit_code)
         return dict(zip(neighbours, keys, strict=True))
 
     def fail(self, error: DmtlError) -> AgreedError:
-        """Leave an error to the launcher, and return what this rank raises."""
+        """Send an error to the launcher, which prints it, and return the exception that this rank is to raise."""
         if not isinstance(error, AgreedError):
             self._say(Question("", text_for_others(error, self.rank).encode(errors="replace"), error.exit_code))
         return AgreedError("", error.exit_code)
 
     def begin(self, fact: bytes) -> None:
-        """Ask the last question before round 0, unless that has been done."""
+        """Take part in the last all-gather before round 0, unless this rank has already done so."""
         if not self._begun:
             self._begun = True
             self.exchange(BEGIN, fact)
 
     def show_life(self) -> None:
-        """Tell the launcher now and then that this rank plays rounds, or waits for its neighbours; never waits."""
+        """Send the launcher a heartbeat, at most once a second and without blocking."""
         if (now := monotonic()) > self._next_pulse:
             self._next_pulse = now + PULSE
             with suppress(OSError):
                 self._socket.send(msgspec.json.encode(Question(ALIVE, b"")) + b"\n", MSG_DONTWAIT)
 
     def report(self, site: Site) -> None:
-        """Tell the launcher what has become of this rank."""
+        """Send the final status of this rank to the launcher."""
         self._say(Question(SITE, msgspec.json.encode(site)))
 
     def vote(self, round: int) -> None:
-        """Say before which round this rank can stop; a signal handler may call it."""
+        """Send the round before which this rank can stop. A signal handler may call this."""
         self._say(Question(STOP, str(round).encode()))
 
     def votes(self) -> list[int]:
-        """Return the votes of all living ranks; none if they do not come in time."""
+        """Return the stop rounds that all living ranks have voted for, or an empty list if they do not come in time."""
         self._socket.settimeout(VOTING)
         return [int(fact) for fact in self._answers() if fact.isdigit() and len(fact) < 19]
 
     def _say(self, question: Question) -> None:
-        with suppress(OSError):  # The answer will show it.
+        with suppress(OSError):  # Reading the answer reveals the failure.
             self._socket.sendall(msgspec.json.encode(question) + b"\n")
 
     def _answers(self) -> list[bytes]:
+        """Return the facts in the launcher's next message, or an empty list if none can be read."""
         try:
             return msgspec.json.decode(self._lines.readline(), type=Answers).facts
         except (OSError, msgspec.DecodeError):
