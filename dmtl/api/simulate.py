@@ -353,7 +353,7 @@ def simulate(
     array([5., 5., 5., 5., 5.])
     """
     if algorithm is None:
-        raise ConfigError("simulate needs a method. Give one, such as algorithm='empirical-bayes' or 'laplacian'.")
+        raise ConfigError("simulate needs a method. Give one, such as algorithm='auto' or 'laplacian:strength=auto'.")
     if data is None and is_data(tasks):
         data = tasks
         tasks = None

@@ -93,7 +93,7 @@ class File(Data):
     encoding: str = "utf-8"
     """of a text file without a byte order mark, and of texts in other files that are not in UTF-8"""
     by_type: bool = False
-    """the type of a column decides: names of text in alphabetical order, integers up to 100 classes, decimals none"""
+    """as in format 1, a column's type decides: text in alphabetical order, integers up to 100 classes, decimals none"""
     text: str = ""
     """columns of categories, classes or tasks that are taken as they are spelt, joined by +"""
     gaps: str = ""

@@ -123,10 +123,10 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         click.option(
             "--algorithm",
             metavar="METHOD",
-            help="Method; see 'dmtl list algorithms'. Default: diffusion, which trains one model for all tasks. Use "
-            "auto for a model for each task. For linear tasks that talk only to neighbours, use empirical-bayes: it is "
-            "primal-dual, has its own screen, and sends 36 models in a message. Others are laplacian, network-lasso, "
-            "mocha and trace-norm. pdmm is primal-dual with one model, and local learns alone.",
+            help="Method; see 'dmtl list algorithms'. Default: diffusion, which trains one model for all tasks. "
+            "Choose auto for the best models, neural networks included; empirical-bayes for linear models, if no "
+            "summary such as X'X may leave a site; laplacian:strength=auto to study screens, attacks and topologies. "
+            "empirical-bayes and pdmm are primal-dual, and local learns alone.",
         ),
         click.option(
             "--step-size", metavar="SIZE", help="Step size of a gradient method; also --lr. Default: from the data."

@@ -33,16 +33,15 @@ def advise_on_loss(config: Mapping[str, Any], is_attacked: bool, is_screened: bo
     advice = advise_on_strength(config, lacks_screen) or _advise_on_method(config, is_attacked, is_screened)
     if is_directed or not _suits_empirical_bayes(config):
         return advice
-    opening = f"{advice} Or try" if advice else "Try"
-    return f"{opening} --algorithm empirical-bayes, which sends 36 models in a message, but only to neighbours."
+    if "--algorithm auto" not in advice:
+        advice = f"{advice} For the best models, try --algorithm auto.".lstrip()
+    return f"{advice} If no summary may leave a site, try --algorithm empirical-bayes."
 
 
 def advise_on_strength(config: Mapping[str, Any], lacks_screen: bool = False) -> str:
     """Return the advice for a run of ``laplacian`` that could have chosen its own strength, or an empty string."""
     algorithm = config.get("algorithm", {})
-    if algorithm.get("name") != "laplacian" or algorithm.get("strength") == "auto" or config.get("stream"):
-        return ""
-    if (config.get("task") or {}).get("name") not in ADAPTIVE_LOSSES:
+    if algorithm.get("name") != "laplacian" or algorithm.get("strength") == "auto" or not _can_learn_strength(config):
         return ""
     options = " --screen auto" * lacks_screen + " without --tune" * bool(config.get("tune"))
     return f"Try --algorithm laplacian:strength=auto{options}, which learns how much to take from the neighbours."
@@ -68,7 +67,12 @@ def advise_on_one_model(config: Mapping[str, Any], is_directed: bool) -> str:
     note = f"{method!r} trains one model for all tasks"
     if is_directed or not _suits_empirical_bayes(config):
         return f"{note}, even if they differ."
-    return f"{note}; if they differ, try --algorithm empirical-bayes."
+    return f"{note}; if they differ, try --algorithm auto."
+
+
+def _can_learn_strength(config: Mapping[str, Any]) -> bool:
+    has_rows = not (config.get("stream") or config.get("private"))
+    return has_rows and (config.get("task") or {}).get("name") in ADAPTIVE_LOSSES
 
 
 def _suits_empirical_bayes(config: Mapping[str, Any]) -> bool:
@@ -98,7 +102,8 @@ def _advise_on_method(config: Mapping[str, Any], is_attacked: bool, is_screened:
     if is_attacked and advises_last_step:
         return f"{reason}Try --personalise."
     if is_attacked:  # Most attacks have no way to act on 'auto', so that it would not answer the user's question.
-        return f"{reason}Try --algorithm laplacian." if reason else ""
+        setting = ":strength=auto" * _can_learn_strength(config)
+        return f"{reason}Try --algorithm laplacian{setting}." if reason else ""
     is_tried = algorithm.get("threshold") == 0 if method == "dsml" else config.get("tune")
     remedy = f"{_REMEDIES[method]}, or " if method in _REMEDIES and not is_tried else ""
     option = " or --personalise" if advises_last_step else ""

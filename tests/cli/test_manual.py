@@ -25,7 +25,7 @@ from dmtl.network.generators.files import bundled
 from tests.support.commands import dmtl
 
 SWITCHES_OF_EARLIER_FORMATS = {
-    *(("file", switch) for switch in ("guessed", "revised", "by_codes", "strict", "by_names")),
+    *(("file", switch) for switch in ("by_type", "guessed", "revised", "by_codes", "strict", "by_names")),
     ("samples", "revised"),
     ("empirical-bayes", "hedged"),
     ("median-pull", "lasting"),
@@ -114,9 +114,10 @@ def test_the_plain_list_counts_every_kind_and_fits_on_a_page():
 def test_the_same_three_methods_are_recommended_everywhere():
     assert list(RECOMMENDATIONS) == ["auto", "empirical-bayes", "laplacian:strength=auto"]
     common = [output("--help"), output("list"), output("list", "algorithms"), sys.modules["dmtl"].__doc__]
+    common.append(output("run", "--help"))
     for spec, purpose in RECOMMENDATIONS.items():
         for text in (*common, output("show", spec, "--kind", "algorithm")):
-            assert f"{spec} {purpose}" in " ".join(text.replace("`", "").replace("-\n  ", "-").split())
+            assert f"{spec} {purpose}" in " ".join(re.sub(r"`|(?<=-)\n +", "", text).split())
     assert "'fit' analyses a table, whereas 'run' and 'study' compare methods." in common[0]
 
 

@@ -9,8 +9,9 @@ STORED = {"algorithm": {"name": "laplacian"}, "task": {"name": "logistic"}, "per
 
 
 @pytest.mark.parametrize("is_attacked", [False, True])
-def test_linear_tasks_are_advised_empirical_bayes_with_its_cost(is_attacked):
-    assert "--algorithm empirical-bayes, which sends 36 models" in advise_on_loss(STORED, is_attacked, True)
+def test_linear_tasks_are_advised_auto_and_then_empirical_bayes(is_attacked):
+    advice = advise_on_loss(STORED, is_attacked, True)
+    assert advice.endswith("--algorithm auto. If no summary may leave a site, try --algorithm empirical-bayes.")
     assert "empirical-bayes" not in advise_on_loss(STORED, is_attacked, True, is_directed=True)
 
 

@@ -166,7 +166,7 @@ class Clustered(Spectral):
     strength: float = 0.1
     """weight, a number of at least 0: no value makes W 0"""
     eta: float = 0.1
-    """ratio of the costs within and between clusters, above 0"""
+    """ratio of the costs of a difference between and within clusters, above 0"""
 
     example: ClassVar[Mapping[str, Any]] = {"k": 2}
 
