@@ -1,1 +1,1 @@
-"""The network inside a loop of the user's own: ``dmtl.join``, ``dmtl.spawn``, ``dmtl.launch``."""
+"""Decentralised learning in a user's own training loop, through ``dmtl.join``, ``dmtl.spawn`` and ``dmtl.launch``."""

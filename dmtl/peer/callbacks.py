@@ -1,7 +1,7 @@
-"""Callbacks with which the trainers of transformers and Lightning exchange, and resume with the state of the network.
+"""Callbacks that make the trainers of transformers and Lightning exchange models and resume with the network's state.
 
 The frameworks save and load model, optimiser and random generators. A callback adds the state of the network to their
-checkpoints. Its class is created on demand, because its base class is the framework's.
+checkpoints. The callback's class is created on demand, because its base class belongs to the framework.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def trainer_callback(
     Raises
     ------
     ConfigError
-        If transformers is not installed, or `peer` is no peer.
+        If transformers is not installed, or `peer` is not a `Peer`.
 
     Examples
     --------
@@ -68,8 +68,8 @@ def trainer_callback(
     >>> peer.averages
     2
     """
-    base = _import_framework("transformers", "transformers").TrainerCallback
-    return type("DmtlCallback", (TransformersEvents, base), {})(peer, every=every, weight=weight, judge=judge)
+    base_class = _import_framework("transformers", "transformers").TrainerCallback
+    return type("DmtlCallback", (TransformersEvents, base_class), {})(peer, every=every, weight=weight, judge=judge)
 
 
 def lightning_callback(
@@ -99,7 +99,7 @@ def lightning_callback(
     Raises
     ------
     ConfigError
-        If Lightning is not installed, or `peer` is no peer.
+        If Lightning is not installed, or `peer` is not a `Peer`.
 
     Examples
     --------
@@ -121,8 +121,8 @@ def lightning_callback(
     >>> trainer.fit(Model(), torch.randn(4, 8, 3))  # doctest: +SKIP
     """
     uses_old_name = "pytorch_lightning" in sys.modules and "lightning.pytorch" not in sys.modules
-    base = _import_framework("pytorch_lightning" if uses_old_name else "lightning.pytorch", "lightning").Callback
-    return type("DmtlCallback", (LightningEvents, base), {})(peer, every=every, weight=weight, judge=judge)
+    base_class = _import_framework("pytorch_lightning" if uses_old_name else "lightning.pytorch", "lightning").Callback
+    return type("DmtlCallback", (LightningEvents, base_class), {})(peer, every=every, weight=weight, judge=judge)
 
 
 def _import_framework(name: str, extra: str) -> Any:

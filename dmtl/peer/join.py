@@ -1,4 +1,4 @@
-"""``dmtl.join``: the network inside a loop of the user's own."""
+"""``dmtl.join``, which connects a user's own training loop to the network."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ from dmtl.runtime.observers import warn
 __all__ = ["MARK", "build_settings", "join", "override_settings", "resolve_method", "thread_context"]
 
 PATIENCE = 3600.0
-"""seconds that a neighbour may train between two averages, unless ``patience`` is given"""
+"""The seconds that a neighbour may train between two exchanges, unless ``patience`` is given."""
 COMPONENTS_MODULE = "dmtl.peer.pieces"
 AVERAGE = "average"
-"""the method that only averages models"""
+"""The name of the method that only averages models."""
 _LOOP_SETTINGS = (
     "data",
     "task",
@@ -43,15 +43,15 @@ _LOOP_SETTINGS = (
     "shift",
     "start_from",
 )
-"""settings that are up to the loop"""
+"""The settings that the user's loop decides, and that ``join`` therefore refuses."""
 _ROW_SETTINGS = ("test", "held_out", "standardise", "targets")
-"""settings of rows, which do no harm where there are none"""
+"""The settings for data rows. They are ignored with a warning, because the loop reads its own data."""
 
 _OPTIMISER_SETTINGS = {"step_size", "optimizer", "weight_decay", "epochs", "smoothness", "epsilon"}
-"""settings of a method that are up to the user's optimiser"""
+"""The settings of a method that the user's optimiser decides."""
 
 thread_context = threading.local()
-"""in a thread of ``dmtl.spawn``: ``make_backend`` creates the backend from the settings, and ``peers`` are its peers"""
+"""The state of a thread of ``dmtl.spawn``: ``make_backend`` creates its backend, and ``peers`` lists its peers."""
 
 
 def join(
@@ -90,8 +90,8 @@ def join(
         With "common", ranks that were initialised differently take the weights of one of them before the first step of
         an optimiser. With "own" they keep theirs.
     weight_limit : float, optional
-        No neighbour counts for more than this factor times the larger of the own and the median weight. The default is
-        3 with the plain average, and 1 with a screen.
+        No neighbour counts for more than this factor times the larger of this site's weight and the median weight. The
+        default is 3 with the plain average, and 1 with a screen.
     **settings : dict
         Other options of ``dmtl run`` by name, except those of data and training: ``byzantine=2, attack="alie"``,
         ``config="settings.toml"``. ``out`` is the run folder, for checkpoints, ``dmtl report`` and ``dmtl watch``.
@@ -159,28 +159,38 @@ def _warn_of_substitute(coupling: Coupling) -> None:
     """Warn if a training loop runs another method than the one named; 'auto' promises no particular one."""
     from dmtl.experiment.registry import find, named
 
-    kind = coupling.form.kind
-    if coupling.name != "auto" and find("algorithm", coupling.name) is not kind:
-        actual = named("algorithm", f"{kind.__module__}:{kind.__name__}")
-        text = f"in a training loop, method={coupling.name!r} runs {actual!r}, which 'dmtl show {actual}' describes."
-        warn([f"{text} Write method={actual!r} for new runs."])
+    method_class = coupling.form.kind
+    if coupling.name != "auto" and find("algorithm", coupling.name) is not method_class:
+        actual_name = named("algorithm", f"{method_class.__module__}:{method_class.__name__}")
+        text = (
+            f"in a training loop, method={coupling.name!r} runs {actual_name!r}, "
+            f"which 'dmtl show {actual_name}' describes."
+        )
+        warn([f"{text} Write method={actual_name!r} for new runs."])
 
 
 def resolve_method(method: str | Method) -> InnerOuter | Coupling | None:
-    """Return the method of a text; None for the average. Raise ConfigError for one that has no form for a loop."""
+    """Return the method object for a name or an object, or None for the average.
+
+    Raises ConfigError for a method that cannot run in a training loop, or has settings that the optimiser decides.
+    """
     from dmtl.experiment.registry import find, names
     from dmtl.experiment.specs import make
 
     if method == AVERAGE or isinstance(method, InnerOuter):
         return None if isinstance(method, str) else method
     spec = to_spec("algorithm", method, "method")
-    kind = find("algorithm", spec["name"]) if isinstance(method, str) else type(method)
-    if has_form(kind):
+    method_class = find("algorithm", spec["name"]) if isinstance(method, str) else type(method)
+    if has_form(method_class):
         return coupling_of(method)
-    if not issubclass(kind, InnerOuter):
-        kinds = {name: find("algorithm", name) for name in names("algorithm")}
-        allowed = [name for name, kind in kinds.items() if issubclass(kind, InnerOuter) or has_form(kind)]
-        raise ConfigError(f"method is {method!r}. Allowed: {', '.join([AVERAGE, *allowed])}.")
+    if not issubclass(method_class, InnerOuter):
+        method_classes = {name: find("algorithm", name) for name in names("algorithm")}
+        allowed_names = [
+            name
+            for name, method_class in method_classes.items()
+            if issubclass(method_class, InnerOuter) or has_form(method_class)
+        ]
+        raise ConfigError(f"method is {method!r}. Allowed: {', '.join([AVERAGE, *allowed_names])}.")
     if optimiser_settings := _OPTIMISER_SETTINGS & spec.keys():
         raise ConfigError(f"method is {method!r}, and {min(optimiser_settings)} is up to your optimiser. Leave it out.")
     local_step_method: InnerOuter = make("algorithm", spec)
@@ -188,33 +198,33 @@ def resolve_method(method: str | Method) -> InnerOuter | Coupling | None:
 
 
 def build_settings(flags: Mapping[str, Any], method: InnerOuter | Coupling | None = None) -> dict[str, Any]:
-    """Return the settings of a run, with the options of the environment and the command line."""
+    """Return the settings of a run, from the arguments of ``join`` and the options of environment and command line."""
     from dmtl.experiment._defence.budget import with_budget
     from dmtl.experiment.config import OPEN_END, load
     from dmtl.experiment.specs import make, make_screen
 
-    changes = read_options()
-    files = [options["config"] for options in changes if "config" in options]
-    raw = gathered({**flags, "config": files[-1]} if files else flags)
-    for options in changes:
-        plain = {key: value for key, value in options.items() if key not in ("config", "assignments", "method")}
-        raw = combine(raw, plain, options.get("assignments", ()))
-    raw = _normalise(raw)
+    option_layers = read_options()
+    config_files = [options["config"] for options in option_layers if "config" in options]
+    raw_settings = gathered({**flags, "config": config_files[-1]} if config_files else flags)
+    for options in option_layers:
+        run_options = {key: value for key, value in options.items() if key not in ("config", "assignments", "method")}
+        raw_settings = combine(raw_settings, run_options, options.get("assignments", ()))
+    raw_settings = _normalise(raw_settings)
     algorithm: dict[str, Any] = {"name": f"{COMPONENTS_MODULE}:OwnLoop"}
     if isinstance(method, Coupling):
         algorithm |= {"coupling": method.name}
     elif method is not None:
         algorithm |= {"vectors": method.outer().vectors, "renormalises": method.renormalises}
         algorithm |= {"needs_plain_links": method.needs_plain_links, "stable_between": method.stable_between}
-    config = load(raw)
-    if config.screen[-1] != {"name": "auto"}:  # which is chosen for the network
-        make_screen(with_budget(config.screen))  # a network of one never needs it, and the next one may
+    config = load(raw_settings)
+    if config.screen[-1] != {"name": "auto"}:  # The screen 'auto' is chosen later, for the network.
+        make_screen(with_budget(config.screen))  # Check it now, although a single rank never uses it.
     make("topology", config.topology)
     return {
         "patience": PATIENCE,
         "name": Path(sys.argv[0]).stem or "loop",
         "eval_every": 1,
-        **raw,
+        **raw_settings,
         "data": {"name": f"{COMPONENTS_MODULE}:NoData"},
         "task": {"name": f"{COMPONENTS_MODULE}:OwnModel"},
         "algorithm": algorithm,
@@ -226,26 +236,28 @@ def build_settings(flags: Mapping[str, Any], method: InnerOuter | Coupling | Non
 
 
 def override_settings(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of ``build_settings`` with changes that ``join`` takes too."""
+    """Return a result of ``build_settings`` with ``changes`` applied, which are keyword arguments as for ``join``."""
     faults = {key: changes.get(key) for key in ("byzantine", "attack", "poison")}
-    raw = gathered({key: value for key, value in changes.items() if key not in faults})
-    return {**settings, **_normalise(combine({"byzantine": settings.get("byzantine")} | raw, faults))}
+    raw_settings = gathered({key: value for key, value in changes.items() if key not in faults})
+    return {**settings, **_normalise(combine({"byzantine": settings.get("byzantine")} | raw_settings, faults))}
 
 
-def _normalise(raw: Mapping[str, Any]) -> dict[str, Any]:
-    """Return settings in the one spelling that ranks can compare; raise ConfigError for those that need the rows."""
-    settings = {key: spelled(key, value) for key, value in raw.items() if key not in (*_LOOP_SETTINGS, *_ROW_SETTINGS)}
-    wrong = [key for key in _LOOP_SETTINGS if key in raw]
+def _normalise(raw_settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return settings in a canonical form that ranks can compare; raise ConfigError for any that the loop decides."""
+    settings = {
+        key: spelled(key, value) for key, value in raw_settings.items() if key not in (*_LOOP_SETTINGS, *_ROW_SETTINGS)
+    }
+    forbidden_keys = [key for key in _LOOP_SETTINGS if key in raw_settings]
     if any(group.get("poison") for group in settings.get("byzantine", ())):
-        wrong.append("poison")
-    if wrong:
-        raise ConfigError(f"{wrong[0]} is up to your own loop. Leave it out of the settings.")
-    warn(f"{key} has no effect: your own loop reads the rows." for key in _ROW_SETTINGS if key in raw)
+        forbidden_keys.append("poison")
+    if forbidden_keys:
+        raise ConfigError(f"{forbidden_keys[0]} is up to your own loop. Leave it out of the settings.")
+    warn(f"{key} has no effect: your own loop reads the rows." for key in _ROW_SETTINGS if key in raw_settings)
     return settings
 
 
 def _make_process_backend(settings: dict[str, Any], loop: Loop) -> PeerBackend:
-    """Return the network of the ranks that a launcher has started."""
+    """Return the MPI backend if this process is an MPI rank, or else the backend of a single rank."""
     from dmtl.runtime.links.arrivals import RANK_ASSIGNMENT
     from dmtl.runtime.mpi.launchers import is_child
     from dmtl.runtime.mpi.world import is_rank

@@ -1,4 +1,4 @@
-"""``dmtl.launch``: real MPI ranks from a script or a notebook."""
+"""``dmtl.launch``, which starts real MPI ranks from a script or a notebook."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ __all__ = ["launch"]
 R = TypeVar("R")
 
 TASK = "task"
-"""name of the file with the pickled function"""
+"""The name of the file that holds the pickled training function."""
 
 
 def launch(train: Callable[[], R], ranks: int = 8, timeout: float | None = None) -> list[R]:
     """Run a training function on real MPI ranks of this machine, from a script or a notebook.
 
-    It needs an MPI library and cloudpickle: ``pip install 'dmtl[mpi,notebook]'``. What the ranks print appears here
+    It needs an MPI library and cloudpickle: ``pip install 'dmtl[mpi,notebook]'``. The output of the ranks appears here
     when they have ended. An exception on any rank is raised here.
 
     Parameters
@@ -41,7 +41,7 @@ def launch(train: Callable[[], R], ranks: int = 8, timeout: float | None = None)
     Returns
     -------
     list
-        What `train` has returned on each rank.
+        The return value of `train` on each rank.
 
     Raises
     ------
@@ -74,23 +74,23 @@ def launch(train: Callable[[], R], ranks: int = 8, timeout: float | None = None)
         raise ConfigError("this process is an MPI rank already. Call the function itself.")
     with tempfile.TemporaryDirectory(prefix="dmtl-") as folder:
         Path(folder, TASK).write_bytes(cloudpickle.dumps(train))
-        code = _run_and_print(command(ranks, ["-m", "dmtl.peer.worker", folder]), ranks, timeout)
+        exit_code = _run_and_print(command(ranks, ["-m", "dmtl.peer.worker", folder]), ranks, timeout)
         outcomes = [_read_result(Path(folder, str(rank))) for rank in range(ranks)]
     for rank, (error, _) in enumerate(outcomes):
         if error is not None:
             error.add_note(f"(rank {rank} of dmtl.launch; its traceback is above)")
             raise error
-    if code or any(result is None for _, result in outcomes):
-        raise TransportError(f"the ranks ended with code {code}. Their output is above.")
+    if exit_code or any(result is None for _, result in outcomes):
+        raise TransportError(f"the ranks ended with code {exit_code}. Their output is above.")
     return [result[0] for _, result in outcomes if result is not None]
 
 
-def _run_and_print(job: list[str], ranks: int, timeout: float | None) -> int:
-    """Run a command, and print what it says: a notebook shows nothing else."""
+def _run_and_print(argv: list[str], ranks: int, timeout: float | None) -> int:
+    """Run a command, print its captured output, and return its exit code. A notebook would not show it otherwise."""
     with tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace") as output:
         try:
             process = subprocess.run(
-                job,
+                argv,
                 stdout=output,
                 stderr=subprocess.STDOUT,
                 env=environment() | share_cores(ranks),
@@ -106,9 +106,9 @@ def _run_and_print(job: list[str], ranks: int, timeout: float | None) -> int:
 
 
 def _read_result(path: Path) -> tuple[BaseException | None, tuple[Any] | None]:
-    """Return the exception of a rank, or its result in a tuple; None for what there is not."""
+    """Return a rank's exception and its result, the latter in a 1-tuple. Each is None if the rank has left none."""
     try:
-        error, result = pickle.loads(path.read_bytes())  # written by this user's own ranks
+        error, result = pickle.loads(path.read_bytes())  # This user's own ranks wrote the file.
     except FileNotFoundError:
         return None, None
     return error, None if error is not None else (result,)

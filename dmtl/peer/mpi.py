@@ -30,25 +30,25 @@ _ALONE = (
     "no rank has averaged its model: each has learnt alone. "
     "Call peer.average, or give peer.optimizer an every below the number of steps."
 )
-# What a rank tells all others before the first exchange.
+# The roles that a rank can announce to all others before the first exchange.
 _CANNOT_SERVE = 0
 _CAN_SERVE = 1
 _EXCHANGES = 2
 
 
 class MpiPeerBackend:
-    """The network of the ranks that mpirun has started."""
+    """The backend of a peer among the ranks that mpirun has started."""
 
     def __init__(self, settings: dict[str, Any], loop: Loop) -> None:
-        """Collective: all ranks join together."""
-        keep_pages()  # first, because it concerns later allocations only
+        """Join the MPI job. All ranks call this together."""
+        keep_pages()  # This comes first, because it affects later allocations only.
         self._backend = LoopBackend(settings=settings)
         self.rank = self._backend.comm.rank
         self.size = self._backend.comm.size
         self.neighbours, self.plain_links = find_neighbours(settings, self.size, self.rank)
-        now = self._backend.gather([int(datetime.now().timestamp())])[0][0]
+        timestamp = self._backend.gather([int(datetime.now().timestamp())])[0][0]
         if not settings.get("out"):
-            settings["out"] = make_folder_name(datetime.fromtimestamp(now))
+            settings["out"] = make_folder_name(datetime.fromtimestamp(timestamp))
         self.settings = settings
         self.folder = str(settings["out"])
         self._loop = loops[self.rank] = loop
@@ -57,16 +57,16 @@ class MpiPeerBackend:
         self._has_announced = False
 
     def allgather(self, numbers: Sequence[int]) -> Sequence[Sequence[int]]:
-        """Return the numbers that each rank has; collective."""
+        """Return the ``numbers`` of each rank. All ranks call this."""
         return self._backend.gather(numbers)
 
     def connect(self, dtype: str, check: Callable[[], None]) -> Connection:
-        """Plan the run and connect; collective."""
+        """Plan the run and connect to the neighbours. All ranks call this."""
         if not self._has_announced:
             self._announce(_EXCHANGES)
 
         def load_config() -> Config:
-            check()  # first, because it is collective
+            check()  # This comes first, because it is collective.
             check_judge(self.settings, self._loop)
             return load({**self.settings, "dtype": dtype})
 
@@ -81,27 +81,27 @@ class MpiPeerBackend:
         except AgreedError as error:
             error.exit()
         self._runner = runner
-        stretch = 2 if fault_tolerant() else 1  # paths grow where ranks die
-        diameter = min(self.size - 1, bound_diameter(plan) * stretch)
+        path_factor = 2 if fault_tolerant() else 1  # Paths become longer if ranks die.
+        diameter = min(self.size - 1, bound_diameter(plan) * path_factor)
         return Connection(plan, node, backend.exchange if plan.config.asynchronous else backend.wire, diameter)
 
     def others_exchange(self, can_serve: bool) -> bool:
-        """Return whether other ranks exchange; collective."""
-        needed = not self._has_announced and self._announce(_CAN_SERVE if can_serve else _CANNOT_SERVE)
-        if not needed:
+        """Return whether this rank can and must serve other ranks. If no rank exchanges, mark the run as finished."""
+        is_needed = not self._has_announced and self._announce(_CAN_SERVE if can_serve else _CANNOT_SERVE)
+        if not is_needed:
             self._warn_if_alone()
             mark_finished(self.folder, self.settings["out"], self.rank)
-        return needed and can_serve
+        return is_needed and can_serve
 
     def record(self, state: NodeState) -> None:
-        """Write what the loop has logged since the last exchange."""
+        """Store the state of the last exchange, and write any metrics that the loop has newly logged."""
         assert self._runner is not None
         self._runner.states = [state]
         if self._loop.has_new_metrics:
             self._runner.evaluate([state])
 
     def submit(self, work: Callable[[], object]) -> Future[Any] | None:
-        """Do the work in another thread; at once, if MPI was started for one thread only."""
+        """Run ``work`` in a background thread and return its future; if MPI allows one thread only, run it at once."""
         if not self._backend.threads:
             work()
             return None
@@ -115,11 +115,11 @@ class MpiPeerBackend:
         if self._runner and error:
             self._runner.__exit__(type(error), error, error.__traceback__)
         elif error:
-            if not self._has_announced:  # else the others know what this rank does
+            if not self._has_announced:  # Otherwise the other ranks already know this rank's role.
                 self._backend.fail(error)
         elif self._runner:
             with self._runner as runner:
-                runner.evaluate(runner.states)  # what was logged since the last average
+                runner.evaluate(runner.states)  # Write the metrics logged since the last exchange.
                 runner.finish()
             if not runner.round:
                 self._warn_if_alone()
@@ -130,9 +130,9 @@ class MpiPeerBackend:
             warn([_ALONE])
 
     def _announce(self, role: int) -> bool:
-        """Tell all ranks what this one does; return whether any exchanges.
+        """Send this rank's role to all ranks, and return whether any rank exchanges.
 
-        Raises ConfigError if this one takes part and another cannot.
+        Raises ConfigError if this rank takes part in the exchanges and another rank cannot.
         """
         self._has_announced = True
         roles = [answer[0] for answer in self._backend.gather([role])]

@@ -1,4 +1,4 @@
-"""What the backends of MPI and of ``dmtl.spawn`` derive from a loop's settings before its first exchange."""
+"""Helpers that the backends of MPI and of ``dmtl.spawn`` apply to a loop's settings before its first exchange."""
 
 from __future__ import annotations
 
@@ -20,21 +20,22 @@ __all__ = ["bound_diameter", "check_judge", "find_neighbours", "make_absence_err
 
 
 def find_neighbours(settings: Mapping[str, Any], size: int, rank: int) -> tuple[tuple[int, ...], bool]:
-    """Return the ranks whose models arrive at this one, and whether the links are plain (``Method.for_links``).
+    """Return the ranks whose models arrive at ``rank``, and whether the links are plain.
 
-    Raise ConfigError for wrong settings.
+    Plain links go both ways, are active in every round, and have no coarse compressor. Raises ConfigError for invalid
+    settings.
     """
     network = network_of(load(settings), size)
     return network.topology.sources(rank), network.plain_links
 
 
 def bound_diameter(plan: Plan) -> int:
-    """Return a bound on the number of edges between two ranks, whatever their direction."""
+    """Return an upper bound on the diameter of the graph, ignoring the direction of edges."""
     return plan.topology.size - 1 if plan.topology.directed else plan.info.diameter
 
 
 def check_judge(settings: Mapping[str, Any], loop: Loop) -> None:
-    """Raise ConfigError for a screen that needs what the loop has not given."""
+    """Raise ConfigError if the screen needs a judge or a multi-task method that the loop has not provided."""
     config = load(settings)
     if config.screen[-1] == {"name": "auto"} or config.force:
         return
@@ -50,10 +51,10 @@ def check_judge(settings: Mapping[str, Any], loop: Loop) -> None:
 
 
 def make_absence_error(rank: int) -> ConfigError:
-    """Return the error where one rank never averages."""
+    """Return the error for a rank that never exchanges while other ranks do."""
     return ConfigError(f"rank {rank} never averages, and others do. Average on all ranks.")
 
 
 def make_folder_name(time: datetime) -> str:
-    """Return the folder for the files of a run that begins at this time, unless the user gives one."""
+    """Return the default run folder for a run that begins at this time."""
     return f"runs/{Path(sys.argv[0]).stem or 'loop'}-{time:%Y%m%d-%H%M%S}"

@@ -1,4 +1,4 @@
-"""One rank of a network whose training is the user's own loop."""
+"""``Peer``, one rank of a network whose models are trained by the user's own loop."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ class Peer:
     Parameters
     ----------
     turns : PeerBackend
-        The network, which `dmtl.join` creates.
+        The backend that connects this rank to the others. `dmtl.join` creates it.
     loop : Loop
-        What the network knows of the training loop; `dmtl.join` creates it.
+        The tensors and metrics that the training loop exposes to the network. `dmtl.join` creates it.
     private : sequence of str, default=()
         Names or patterns of layers that are not shared.
     buffers : bool or sequence of str, default=True
@@ -93,7 +93,7 @@ class Peer:
         self._leaving_actions: list[Callable[[], None]] = []
         self._training_has_ended = False
         self._has_earlier_auto = False
-        """whether the run has begun under a release in which 'auto' chose 'bounded-pull'"""
+        """Whether the run has begun under a release in which 'auto' chose 'bounded-pull'."""
 
     @property
     def averages(self) -> int:
@@ -127,7 +127,7 @@ class Peer:
 
     @property
     def lost(self) -> frozenset[int]:
-        """Neighbours that have died or were given up."""
+        """Neighbours that have died or were disconnected."""
         return self._scheduler.lost
 
     @property
@@ -161,7 +161,7 @@ class Peer:
         Raises
         ------
         ConfigError
-            If `model` is no model, or its names or shapes differ from those of the other ranks.
+            If `model` is not a model, or its names or shapes differ from those of the other ranks.
         DivergedError
             If the model is not finite.
 
@@ -177,8 +177,8 @@ class Peer:
         [{'w': array([3.])}, {'w': array([3.])}]
         """
         self._check_can_exchange("average")
-        averaged: M = self._models.average(model, self._check_weight(weight), judge)
-        return averaged
+        averaged_model: M = self._models.average(model, self._check_weight(weight), judge)
+        return averaged_model
 
     def begin(self, model: Any, weight: float | None = None) -> None:
         """Start a non-blocking exchange of a model. Train on, and complete the exchange with `finish`.
@@ -209,12 +209,12 @@ class Peer:
         Returns
         -------
         object
-            The model: the screened average, plus what it has learnt since `begin`.
+            The model: the screened average, plus the model's own change since `begin`.
 
         Raises
         ------
         ConfigError
-            If `begin` was not called, or with a model of another size.
+            If `begin` was not called, or was called with a model of another size.
 
         Examples
         --------
@@ -229,8 +229,8 @@ class Peer:
         >>> dmtl.spawn(train, ranks=2)
         [[11.0], [11.0]]
         """
-        averaged: M = self._models.finish(model)
-        return averaged
+        averaged_model: M = self._models.finish(model)
+        return averaged_model
 
     def agree(self, model: M) -> M:
         """Give all ranks the initial weights of one of them. All ranks call it before they train.
@@ -252,8 +252,8 @@ class Peer:
         ConfigError
             If the models differ in names or shapes, or the transport is asynchronous.
         """
-        initialised: M = self._models.agree(model)
-        return initialised
+        initialised_model: M = self._models.agree(model)
+        return initialised_model
 
     def optimizer(
         self,
@@ -293,7 +293,7 @@ class Peer:
         Raises
         ------
         ConfigError
-            If `optimizer` is no PyTorch optimiser or was given before, or `every` is below 1.
+            If `optimizer` is not a PyTorch optimiser or was given before, or `every` is below 1.
 
         Examples
         --------
@@ -377,7 +377,7 @@ class Peer:
         Parameters
         ----------
         state : mapping
-            What `state_dict` has returned.
+            A result of `state_dict`.
 
         Raises
         ------
@@ -386,18 +386,18 @@ class Peer:
         """
         if self._scheduler.connection:
             raise ConfigError("a state is loaded after an exchange. Load it before the first one.")
-        saved = copy_to_numpy(state)
-        self.averages = int(saved["averages"])
-        self._has_earlier_auto = is_of_earlier_auto(saved)
+        saved_state = copy_to_numpy(state)
+        self.averages = int(saved_state["averages"])
+        self._has_earlier_auto = is_of_earlier_auto(saved_state)
         if self._has_earlier_auto and isinstance(self._method, Coupling) and self._method.name == "auto":
             self._method = self._method.revert_choice()
             self._models.coupling = self._method
             self._optimizers.set_coupling(self._method)
         if self.rank == 0:
-            warn(_describe_changed_screen(saved, self._backend.settings))
-        self._scheduler.saved_channels = {int(key): channel for key, channel in saved.get("lanes", {}).items()}
-        self._models.load_state_dict(saved.get("models", {}))
-        self._optimizers.load_state_dict(saved.get("optimizers", []))
+            warn(_describe_changed_screen(saved_state, self._backend.settings))
+        self._scheduler.saved_channels = {int(key): channel for key, channel in saved_state.get("lanes", {}).items()}
+        self._models.load_state_dict(saved_state.get("models", {}))
+        self._optimizers.load_state_dict(saved_state.get("optimizers", []))
         if self.folder:
             self.begin_in(f"{self.folder}/from-{self.averages}")
 
@@ -580,7 +580,7 @@ class Peer:
         return Checkpoints(self, bool(self._backend.settings.get("overwrite")))
 
     def _leave(self, error: BaseException | None) -> bool:
-        """Leave the network, unless the rank has; return whether the end of training has changed the model."""
+        """Leave the network unless the rank has left already; return whether the end of training changed the model."""
         if self._scheduler.has_left:
             return False
         has_changed = False
@@ -589,8 +589,8 @@ class Peer:
                 has_changed = end_training(self)
                 for action in self._leaving_actions:
                     action()
-        except BaseException as raised:
-            error = raised
+        except BaseException as exception:
+            error = exception
             raise
         finally:
             self._training_has_ended = True
@@ -598,8 +598,9 @@ class Peer:
             self._backend.leave(error)
         return has_changed
 
-    def _check_can_exchange(self, call: str) -> None:
-        if isinstance(self._method, InnerOuter) and call in ("average", "begin") and not self._optimizers.hooks:
+    def _check_can_exchange(self, call_name: str) -> None:
+        """Raise ConfigError if the method does not allow the named call, or a non-blocking exchange is unfinished."""
+        if isinstance(self._method, InnerOuter) and call_name in ("average", "begin") and not self._optimizers.hooks:
             raise ConfigError("the method counts the steps of an optimiser: it exchanges by peer.optimizer(optimizer).")
         if self.waits:
             raise ConfigError("an exchange is under way. Call finish before the next one.")
@@ -617,13 +618,13 @@ def flush_steps(peer: Peer) -> None:
 
 
 def end_training(peer: Peer) -> bool:
-    """Make the model final, and wait until all ranks have finished; return whether that has changed the model."""
+    """Make the model final, and wait until all ranks have finished; return whether the model has changed meanwhile."""
     if peer._training_has_ended:
         return False
     exchanges_before = peer.averages
     peer._optimizers.connect_if_needed()
     peer._optimizers.flush()
-    peer._loop.has_new_metrics |= bool(peer._loop.following)  # The report needs them even if the loop logs nothing.
+    peer._loop.has_new_metrics |= bool(peer._loop.following)  # The report needs these even without a log call.
     peer._scheduler.serve_until_idle(final=True)
     peer._training_has_ended = True
     _report_following(peer)
@@ -632,16 +633,20 @@ def end_training(peer: Peer) -> bool:
 
 
 def _report_following(peer: Peer) -> None:
-    """Say how far a rank under 'auto' has followed its neighbours, and warn if it doubts most of them."""
-    following, doubt = describe_following([peer._loop.following.get], peer.rank)
-    if following:
-        sys.stderr.write(f"dmtl: {following}\n")  # A single write keeps the lines of several ranks apart.
-    warn([doubt] if doubt else [])
+    """Print how far a rank under 'auto' has followed its neighbours, and warn if most of them look unreliable."""
+    summary, warning = describe_following([peer._loop.following.get], peer.rank)
+    if summary:
+        sys.stderr.write(f"dmtl: {summary}\n")  # A single write keeps the lines of several ranks apart.
+    warn([warning] if warning else [])
 
 
-def _describe_changed_screen(saved: Mapping[str, Any], settings: Mapping[str, Any]) -> list[str]:
-    """Return a warning if ``screen="auto"`` had other rules when a state was saved."""
-    if "lanes" not in saved or "auto_screen_clips" in saved or {"name": "auto"} not in settings.get("screen", ()):
+def _describe_changed_screen(saved_state: Mapping[str, Any], settings: Mapping[str, Any]) -> list[str]:
+    """Return a list with a warning if ``screen="auto"`` had other rules when a state was saved, or an empty list."""
+    if (
+        "lanes" not in saved_state
+        or "auto_screen_clips" in saved_state
+        or {"name": "auto"} not in settings.get("screen", ())
+    ):
         return []
     return [
         "this state was saved by release 0.9.0 or earlier, and screen='auto' may now choose another screen. To keep "
@@ -650,7 +655,7 @@ def _describe_changed_screen(saved: Mapping[str, Any], settings: Mapping[str, An
 
 
 def close_at_exit(peer: Peer) -> None:
-    """Close a peer that the script has left open. A change to the model now comes too late for the script."""
+    """Close a peer that the script has left open, and warn if this changes the model after the script has ended."""
     if peer._leave(None):
         text = (
             f"the model of rank {peer.rank} has changed in exchanges after the end of the script. Call "

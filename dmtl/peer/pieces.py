@@ -1,7 +1,7 @@
-"""Data, task and method of a run whose training is the user's own loop.
+"""The placeholder data, task and method of a run whose training is the user's own loop.
 
 A run is built from settings alone, so these components have names like all others, and stored runs refer to them.
-What only the loop knows, they find in ``loops``.
+The components find each rank's tensors and metrics in ``loops``.
 """
 
 from __future__ import annotations
@@ -31,33 +31,33 @@ class TensorView:
 
     dim: int
     model: Callable[[], Vec]
-    """returns its values (d,)"""
+    """A function that returns the values (d,) of the tensors."""
     judge: Callable[[Mat], Mat] | None = None
-    """models (m, d) -> their losses (m, rows) on the user's batch"""
+    """A function that maps models (m, d) to their losses (m, rows) on the user's batch."""
     rows: int = 0
     trained: Vec | None = None
-    """(d,) where the loop's training has ended, for a multi-task method"""
+    """The model (d,) after the loop's latest training, for a multi-task method."""
     gradient: Vec | None = None
-    """(d,) the pseudo-gradient with which one step of the method would have gone there"""
+    """The pseudo-gradient (d,) with which one step of the method would have reached ``trained``."""
 
 
 class Loop:
-    """What the network knows of a rank's own loop."""
+    """The tensors, metrics and counters that a rank's training loop exposes to the network."""
 
     def __init__(self) -> None:
         self.tensors = TensorView(0, lambda: np.zeros(0))
         self.metrics: dict[str, float] = {}
-        """the last value of each logged metric"""
+        """The last value of each logged metric."""
         self.has_new_metrics = True
-        """whether any were logged since the last evaluation"""
+        """Whether any metrics were logged since the last evaluation."""
         self.following: dict[str, float] = {}
-        """the metrics with which 'auto' says how far the rank has followed its neighbours"""
+        """The metrics with which 'auto' reports how far the rank has followed its neighbours."""
         self.bytes_sent = 0
-        """bytes of all models that the rank has sent"""
+        """The total size in bytes of all models that the rank has sent."""
 
 
 loops: dict[int, Loop] = {}
-"""rank -> its loop, of the ranks in this process"""
+"""The loop of each rank in this process, by rank."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ class NoData(Data):
     """Nothing: the user's own loop reads its data."""
 
     def load(self, ranks: int, seed: int) -> Pool:
-        """Return a row for each rank, with its number."""
+        """Return one placeholder row for each rank, which holds the rank's index."""
         numbers = np.arange(ranks)
         return Pool(numbers[:, None].astype(float), np.zeros(ranks), numbers, numbers)
 
@@ -74,7 +74,8 @@ class NoData(Data):
 class OwnRows(Partition):
     """Each rank has the row with its number.
 
-    Not ``natural``, which means different tasks: the ranks of a loop learn one model, as ``--screen auto`` must know.
+    The partition ``natural`` is not used, because it would mean different tasks. The ranks of a loop learn one model,
+    and ``--screen auto`` depends on that fact.
     """
 
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[NDArray[np.int64]]:
@@ -87,7 +88,7 @@ class OwnModel(TaskSettings):
     """The model of the user's own loop, which trains it."""
 
     def build(self, data: Dataset) -> OwnTask:
-        """Return the task of a rank; raise CompatibilityError for one in another process."""
+        """Return the task of a rank; raise CompatibilityError if the rank is in another process."""
         rank = int(data.x[0, 0])
         if rank not in loops:
             raise CompatibilityError(
@@ -97,7 +98,7 @@ class OwnModel(TaskSettings):
 
 
 class OwnTask(Task):
-    """The task of a rank that trains by itself: its gradient is the last training, and its loss that of the judge."""
+    """The task of a rank with its own loop. Its gradient stands for the last training, and its loss is the judge's."""
 
     def __init__(self, loop: Loop) -> None:
         self.loop = loop
@@ -113,11 +114,11 @@ class OwnTask(Task):
         return self.loop.tensors.rows
 
     def start(self, rng: np.random.Generator) -> Vec:
-        """Return the model as it is."""
+        """Return the current values of the loop's tensors."""
         return self.loop.tensors.model()
 
     def held_out_losses(self, models: Mat) -> Mat:
-        """Return what the judge says."""
+        """Return the judge's losses (m, rows) of ``models`` (m, d), which have no columns if there is no judge."""
         judge = self.loop.tensors.judge
         return judge(models) if judge else np.zeros((len(models), 0))
 
@@ -140,16 +141,16 @@ class State(NamedTuple):
     """A message, or the averages that have replaced it."""
 
     x: Vec
-    """(d,) the first of the vectors"""
+    """The first (d,) of the vectors."""
     vectors: tuple[Vec, ...] = ()
-    """f vectors (d,)"""
+    """The f vectors (d,) of the message."""
 
 
 @dataclass(frozen=True, slots=True)
 class OwnLoop(Algorithm[State]):
     r"""The averages between which the user's own loop trains; for the checks of a run it stands for any method.
 
-    Update: x_k+ = sum_l a_lk psi_l, psi_k what the loop has made of x_k. The screen computes the sum.
+    Update: x_k+ = sum_l a_lk psi_l, where psi_k is x_k after the loop's training. The screen computes the sum.
 
     Message: psi, f = 1; with corrections of the gradients psi and the mean gradient, f = 2.
     """
@@ -160,10 +161,10 @@ class OwnLoop(Algorithm[State]):
     needs_plain_links: bool = False
     stable_between: tuple[float, float] = (-1.0, 1.0)
     coupling: str = ""
-    """the name of the multi-task method; empty: all ranks learn one model"""
+    """the name of the multi-task method, or an empty string if all ranks learn one model"""
 
     def __str__(self) -> str:
-        return "the training loop"  # in messages about a model that is not finite
+        return "the training loop"  # This appears in messages about a model that is not finite.
 
     @property
     def consensus(self) -> bool:
@@ -172,15 +173,15 @@ class OwnLoop(Algorithm[State]):
 
     @property
     def needs(self) -> Needs:
-        """Those of the multi-task method."""
+        """The requirements of the multi-task method, if there is one."""
         return coupling_of(self.coupling).algorithm.needs if self.coupling else Needs.NOTHING
 
     def exposure(self) -> str:
-        """Return that of the multi-task method."""
+        """Return the multi-task method's warning of harm by Byzantine ranks, or an empty string."""
         return coupling_of(self.coupling).algorithm.exposure() if self.coupling else ""
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return (f, d)."""
+        """Return the number f of vectors in a message, and their length d."""
         return self.vectors, task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -192,25 +193,31 @@ class OwnLoop(Algorithm[State]):
         return state.vectors
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Average."""
+        """Return the screened average of each vector of the message."""
         averages = tuple([mix(row) for row in range(self.vectors)])
         return State(averages[0], averages)
 
 
 def coupling_of(method: Any) -> Coupling:
-    """Return a multi-task method for a training loop, from any spelling; raise ConfigError for wrong settings."""
+    """Return a multi-task method for a training loop, from a name, spec or object; raise ConfigError if invalid."""
     spec = to_spec("algorithm", method, "method")
     name = spec["name"]
-    given = {key: value for key, value in spec.items() if key != "name"}
-    kind = type(method) if isinstance(method, Method) else find("algorithm", name)
-    if isinstance(method, Method):  # an object cannot tell which settings were given, only which are not the default
-        given = {key: getattr(method, key) for key in given if getattr(method, key) != getattr(kind(), key)}
-    form = form_of(kind)
+    stated_settings = {key: value for key, value in spec.items() if key != "name"}
+    method_class = type(method) if isinstance(method, Method) else find("algorithm", name)
+    if isinstance(method, Method):  # For an object, only settings that differ from the default count as stated.
+        stated_settings = {
+            key: getattr(method, key) for key in stated_settings if getattr(method, key) != getattr(method_class(), key)
+        }
+    form = form_of(method_class)
     assert form is not None
-    if "" in given:  # a value without a name, as in "laplacian:0.3"
+    if "" in stated_settings:  # This is a value without a name, as in "laplacian:0.3".
         first_setting = "strength" if "strength" in form.settings else next(iter(settings("algorithm", name)))
-        given[first_setting] = given.pop("")
-    if wrong := sorted(given.keys() - form.settings):
-        raise ConfigError(f"in your own loop {name!r} has no setting {wrong[0]}. It has: {', '.join(form.settings)}.")
-    algorithm = make("algorithm", {"name": f"{form.kind.__module__}:{form.kind.__name__}", **form.defaults, **given})
-    return Coupling(name, algorithm, tuple(sorted(given)), form)
+        stated_settings[first_setting] = stated_settings.pop("")
+    if unknown_keys := sorted(stated_settings.keys() - form.settings):
+        raise ConfigError(
+            f"in your own loop {name!r} has no setting {unknown_keys[0]}. It has: {', '.join(form.settings)}."
+        )
+    algorithm = make(
+        "algorithm", {"name": f"{form.kind.__module__}:{form.kind.__name__}", **form.defaults, **stated_settings}
+    )
+    return Coupling(name, algorithm, tuple(sorted(stated_settings)), form)

@@ -18,7 +18,7 @@ _LOADER_SETTINGS = (
 
 
 def shard(data: Any, rank: int, size: int) -> Any:
-    """Return the rows rank, rank + size, ... of ``data``; equally many for each rank, and so equally many steps."""
+    """Return the rows rank, rank + size, ... of ``data``. All ranks get equally many rows, and hence steps."""
     if _is_instance(data, "torch.utils.data", "DataLoader"):
         return _copy_loader(data, shard(data.dataset, rank, size))
     is_torch_dataset = _is_instance(data, "torch.utils.data", "Dataset")
@@ -35,20 +35,20 @@ def shard(data: Any, rank: int, size: int) -> Any:
         return data.select(rows)
     if not is_torch_dataset and (part := _slice_rows(data, rows)) is not None:
         return part
-    if torch_data := sys.modules.get("torch.utils.data"):  # a loader takes any object with a length and an index
+    if torch_data := sys.modules.get("torch.utils.data"):  # A loader takes any object with a length and an index.
         return torch_data.Subset(data, rows)
     raise ConfigError(f"a slice of {type(data).__name__} is not a part of its rows. Give a list or an array.")
 
 
 def _is_instance(data: Any, module: str, name: str) -> bool:
     """Return whether ``data`` is of a library's class, without importing the library."""
-    kind = getattr(sys.modules.get(module), name, None)
-    return isinstance(kind, type) and isinstance(data, kind)
+    library_class = getattr(sys.modules.get(module), name, None)
+    return isinstance(library_class, type) and isinstance(data, library_class)
 
 
 def _count_rows(data: Any) -> int:
     try:
-        return int(data.shape[0]) if hasattr(data, "tocsr") else len(data)  # SciPy's sparse arrays have no len
+        return int(data.shape[0]) if hasattr(data, "tocsr") else len(data)  # SciPy's sparse arrays have no len.
     except TypeError:
         raise ConfigError(
             f"{type(data).__name__} has no length. Give a list, an array or a data set with one."

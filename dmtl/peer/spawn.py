@@ -1,11 +1,11 @@
-"""``dmtl.spawn``: the same loop for all ranks, in one process.
+"""``dmtl.spawn``, which runs the same training loop for all ranks in one process.
 
 Theory of operation
 -------------------
-Each rank has a thread of its own, and one of them computes at a time. A rank goes on until it has to wait for a message
-or for all others; then the next one that can go on does so, in the order of their numbers. Messages are copies in
-queues, and ranks run the code that they run on MPI. So the models are the same each time, and those of MPI ranks.
-Random generators of the whole process belong to the rank that computes.
+Each rank has a thread of its own, and one of them computes at a time. A rank runs until it has to wait for a message or
+for all other ranks; then the next rank that is ready runs, in the order of the ranks. Messages are copies in queues,
+and ranks run the code that they run on MPI. So the models are the same in each call, and equal to those of MPI ranks.
+The global random generators are switched to the state of the rank that computes.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def spawn(train: Callable[[], R], ranks: int = 8, **settings: Any) -> list[R]:
     Returns
     -------
     list
-        What `train` has returned on each rank.
+        The return value of `train` on each rank.
 
     Raises
     ------
@@ -104,7 +104,7 @@ def spawn(train: Callable[[], R], ranks: int = 8, **settings: Any) -> list[R]:
 
 
 class _Network:
-    """What the ranks have in common."""
+    """The state that all ranks of one ``spawn`` call share, and the scheduler of their threads."""
 
     def __init__(self) -> None:
         self.threads: Sequence[_ThreadRank] = ()
@@ -114,28 +114,31 @@ class _Network:
         self.states: list[NodeState] = []
         self._loops: Sequence[Loop] = ()
         self.gathered: dict[int, dict[int, Any]] = defaultdict(dict)
-        """number of a collective call -> rank -> its value"""
+        """The value that each rank has contributed, by the index of the collective call and then by rank."""
 
     def run(self, train: Callable[[], Any]) -> None:
         """Let the ranks compute in turn until all have ended."""
         for thread in self.threads:
             thread.start(train)
-        while running := [thread for thread in self.threads if thread.running]:
-            if not sum(thread.resume() for thread in running):
-                ended = next((thread for thread in self.threads if not thread.running), running[-1])
-                raise make_absence_error(ended.rank)
+        while running_threads := [thread for thread in self.threads if thread.running]:
+            if not sum(thread.resume() for thread in running_threads):
+                absent_thread = next((thread for thread in self.threads if not thread.running), running_threads[-1])
+                raise make_absence_error(absent_thread.rank)
         self._finish()
 
     def _finish(self) -> None:
         if self.runner:
             self.runner.states = self.states
-            for state in self.states:  # what was logged since the last average
+            for state in self.states:  # Write the metrics logged since the last exchange.
                 self.record(state)
             self.runner.finish()
             self.stack.close()
 
     def open(self) -> None:
-        """Plan the run, unless another rank has; all have come to their first exchange since they joined."""
+        """Plan the run and open its runner, unless another rank has done so since the ranks joined.
+
+        All ranks have reached their first exchange when this is called.
+        """
         from dmtl.experiment.config import load
         from dmtl.experiment.plan import plan
         from dmtl.runtime.abilities import OWN_LOOP
@@ -152,22 +155,22 @@ class _Network:
         for thread in self.threads:
             if thread.settings != settings:
                 raise ConfigError(f"ranks 0 and {thread.rank} join with different settings. Give all the same.")
-        # To the microsecond, because a process may call ``spawn`` several times in a second.
-        planned = plan(
+        # The folder name includes microseconds, because a process may call ``spawn`` several times in a second.
+        run_plan = plan(
             load({**settings, "out": settings.get("out") or f"{make_folder_name(now)}-{now:%f}"}), len(self.threads)
         )
-        self.nodes = [planned.node(thread.rank) for thread in self.threads]
+        self.nodes = [run_plan.node(thread.rank) for thread in self.threads]
         backend = Local([LoggingNode(node, loops[rank]) for rank, node in enumerate(self.nodes)])
         writes_files = settings.get("out") or any(loops[thread.rank].metrics for thread in self.threads)
-        files = RunFiles(planned) if writes_files else None
-        log_inferences(planned.inferences)
-        runner = Runner(planned, backend, [Warner()], files=files, progress=False, ways=[OWN_LOOP])
+        files = RunFiles(run_plan) if writes_files else None
+        log_inferences(run_plan.inferences)
+        runner = Runner(run_plan, backend, [Warner()], files=files, progress=False, ways=[OWN_LOOP])
         self.stack.enter_context(runner).open()
         self.runner = runner
         self.states = list(runner.states)
 
     def record(self, state: NodeState) -> None:
-        """Write what a rank has logged; the files begin, as those of MPI ranks, when the first one has."""
+        """Write a rank's logged metrics. The first metrics create the run's files, which begin as under MPI."""
         from dmtl.runtime.run_files import RunFiles
 
         assert self.runner is not None
@@ -176,11 +179,11 @@ class _Network:
         loop = self._loops[state.view.rank]
         self.states[state.view.rank] = state
         if loop.metrics and not runner.writes:
-            logged = [rank_loop.metrics for rank_loop in rank_loops]
-            for rank_loop in rank_loops:  # nothing was known at the start
+            metrics_by_rank = [rank_loop.metrics for rank_loop in rank_loops]
+            for rank_loop in rank_loops:  # No metrics were known at the start of the run.
                 rank_loop.metrics = {}
             runner.add_files(RunFiles(runner.plan), [node.start() for node in runner.nodes])
-            for rank_loop, metrics in zip(rank_loops, logged, strict=True):
+            for rank_loop, metrics in zip(rank_loops, metrics_by_rank, strict=True):
                 rank_loop.metrics = metrics
                 rank_loop.has_new_metrics = bool(metrics)
         if loop.has_new_metrics:
@@ -208,7 +211,7 @@ class _ThreadRank:
         self._overrides = dict(overrides)
         self._generator_states = generators
         self._queues: dict[int, deque[NDArray[np.uint8]]] = defaultdict(deque)
-        """source -> its messages to this rank"""
+        """The queue of messages to this rank from each source."""
         self._ready: Callable[[], bool] = lambda: True
         self._calls = 0
         self._turns = 0
@@ -220,7 +223,7 @@ class _ThreadRank:
     # -- called by the rank
 
     def join_network(self, settings: dict[str, Any], loop: Loop) -> _ThreadRank:
-        """Return the network for a peer with these settings."""
+        """Reset this rank for a new peer with these settings, and return it as the peer's backend."""
         self.lost.clear()
         self._queues.clear()
         self.settings = override_settings(settings, self._overrides)
@@ -233,7 +236,7 @@ class _ThreadRank:
         return self
 
     def allgather(self, value: Any) -> list[Any]:
-        """Return the value of each rank; collective."""
+        """Return the ``value`` of each rank. All ranks call this."""
         values = self._network.gathered[self._calls]
         values[self.rank] = value
         self._calls += 1
@@ -241,7 +244,7 @@ class _ThreadRank:
         return [values[rank] for rank in range(self.size)]
 
     def connect(self, dtype: str, check: Callable[[], None]) -> Connection:
-        """Wait for all others, and take this rank's part of the plan."""
+        """Wait for all other ranks, and return this rank's connection to the planned network."""
         if not self._has_announced and None in (roles := self.allgather(True)):
             raise make_absence_error(roles.index(None))
         self.settings["dtype"] = dtype
@@ -253,24 +256,24 @@ class _ThreadRank:
         return Connection(network.runner.plan, network.nodes[self.rank], self, bound_diameter(network.runner.plan))
 
     def others_exchange(self, can_serve: bool) -> bool:
-        """Return whether other ranks exchange."""
+        """Return whether this rank can and must serve other ranks. If no rank exchanges, mark the run as finished."""
         self._has_announced = True
-        # Each rank says True if it exchanges, False if it can serve, and None if it cannot.
-        needed = any(self.allgather(False if can_serve else None))
-        if not needed:
+        # Each rank contributes True if it exchanges, False if it can serve, and None if it cannot.
+        is_needed = any(self.allgather(False if can_serve else None))
+        if not is_needed:
             mark_finished(self.folder, self.settings.get("out", ""), self.rank)
-        return needed and can_serve
+        return is_needed and can_serve
 
     def record(self, state: NodeState) -> None:
-        """Pass on what is known of the last exchange."""
+        """Write the statistics of the last exchange to the run's log."""
         self._network.record(state)
 
     def submit(self, work: Callable[[], object]) -> None:
-        """Do the work now."""
+        """Run ``work`` at once, because there is no background thread."""
         work()
 
     def leave(self, error: BaseException | None) -> None:
-        """Send nothing more."""
+        """Mark this rank as gone, so that its neighbours stop waiting for its messages."""
         self.left = True
 
     def post(self, targets: Sequence[int], message: NDArray[Any]) -> None:
@@ -281,13 +284,18 @@ class _ThreadRank:
                 self._network.threads[target]._queues[self.rank].append(copy)
 
     def collect(self, buffers: Mapping[int, NDArray[Any]], flush: bool = True) -> dict[int, int]:
-        """Wait for one message of each source; return the bytes of each."""
+        """Receive one message from each source into its buffer, and return the number of bytes of each."""
         threads = self._network.threads
         lengths = {}
 
         def is_gone(source: int) -> bool:
-            other = threads[source]
-            return source in self.lost or self.rank in other.lost or other.left or not other.running
+            source_thread = threads[source]
+            return (
+                source in self.lost
+                or self.rank in source_thread.lost
+                or source_thread.left
+                or not source_thread.running
+            )
 
         if buffers:
             self._wait(lambda: all(self._queues[source] or is_gone(source) for source in buffers))
@@ -302,26 +310,26 @@ class _ThreadRank:
         return lengths
 
     def violate(self, target: int, message: NDArray[Any], attack: ProtocolAttack) -> None:
-        """Send silence: in one process there is no transport to attack."""
+        """Send an empty message, because in one process there is no transport to attack."""
         self.post([target], message[:0])
 
-    def give_up(self, rank: int, why: str) -> None:
-        """Give up the edge to a neighbour."""
-        self.lost[rank] = LostEdge(self._turns, why)
-        warn([f"rank {self.rank} goes on without rank {rank}: it {why}."])
+    def give_up(self, rank: int, reason: str) -> None:
+        """Disconnect from a neighbour, and warn with the reason."""
+        self.lost[rank] = LostEdge(self._turns, reason)
+        warn([f"rank {self.rank} goes on without rank {rank}: it {reason}."])
 
     def play(self, work: Callable[[], None]) -> None:
-        """Do the work of one exchange."""
+        """Run ``work`` as one round of the transport."""
         work()
         self._turns += 1
 
-    def _wait(self, ready: Callable[[], bool]) -> None:
-        """Let the others compute, and go on at the next turn at which this is ``ready``."""
+    def _wait(self, is_ready: Callable[[], bool]) -> None:
+        """Let the other ranks compute, and continue at this rank's next turn at which ``is_ready()`` is true."""
         if not self._must_stop:
-            self._ready = ready
+            self._ready = is_ready
             self._others_turn.release()
             self._own_turn.acquire()
-        if self._must_stop:  # another rank has failed
+        if self._must_stop:  # Another rank has failed.
             raise SystemExit(1)
 
     # -- called by the network
@@ -334,14 +342,14 @@ class _ThreadRank:
         )
 
     def resume(self) -> bool:
-        """Run the rank until it waits again or ends, if it can go on; raise what it raises."""
+        """Run the rank until it waits again or ends, and return whether it was ready to run. Its errors propagate."""
         if not self._ready():
             return False
         self._compute(self._own_turn.release)
         return True
 
     def stop(self) -> None:
-        """End a rank that waits."""
+        """End the rank's thread if it is still waiting."""
         if self.running:
             self._must_stop = True
             self._own_turn.release()
@@ -352,7 +360,7 @@ class _ThreadRank:
         thread_context.peers = []
         try:
             self.result = train()
-            for peer in thread_context.peers:  # as at the exit of a process
+            for peer in thread_context.peers:  # Close open peers, as at the exit of a process.
                 close_at_exit(peer)
         except BaseException as error:
             self._error = error
@@ -360,6 +368,9 @@ class _ThreadRank:
         self._others_turn.release()
 
     def _compute(self, action: Callable[[], None]) -> None:
+        """Wake the rank by ``action``, with its own generator states, and block until it waits or ends; raise its
+        error.
+        """
         _set_generator_states(self._generator_states)
         action()
         self._others_turn.acquire()
@@ -379,5 +390,5 @@ def _set_generator_states(state: tuple[Any, ...]) -> None:
     random.setstate(state[0])
     np.random.set_state(state[1])
     if torch := sys.modules.get("torch"):
-        # Imported since: a new generator has the state with which a process begins.
+        # If PyTorch was imported after the states were saved, use the state with which a process begins.
         torch.set_rng_state(torch.Generator().get_state() if state[2] is None else state[2])

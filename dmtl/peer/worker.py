@@ -1,4 +1,4 @@
-"""One rank of ``dmtl.launch``: runs the function in a folder, and writes what it returns or raises."""
+"""One rank of ``dmtl.launch``, which runs the pickled function in a folder and writes its result or exception there."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dmtl.runtime.mpi.world import launcher
 if __name__ == "__main__":
     cloudpickle = optional_module("launch", "cloudpickle", "cloudpickle")
     folder = Path(sys.argv.pop())
-    sys.argv[0] = "loop"  # names the folder of the run
+    sys.argv[0] = "loop"  # The default run folder is named after it.
     result_file = folder / str(launcher().rank)
     train = cloudpickle.loads((folder / TASK).read_bytes())
     try:

@@ -1,4 +1,4 @@
-"""What checkpoints and callbacks need from a ``dmtl.Peer``, and the collectives that they use before training."""
+"""The interface of ``dmtl.Peer`` that checkpoints and callbacks use, and their collective calls before training."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from dmtl.core.errors import TransportError
 __all__ = ["CheckpointPeer", "allgather_values", "choose_log_folder"]
 
 _NUMBERS = 255
-"""numbers of one gather, after the flag that says whether more follow"""
+"""The count of integers that one gather carries, after the flag that says whether more follow."""
 _BYTES = 7
-"""bytes that one number carries"""
+"""The count of bytes that are packed into one integer."""
 _MAX_BYTES = 2**16
-"""most bytes of one rank's value"""
+"""The largest size of one rank's value, in bytes of JSON."""
 
 
 class CheckpointPeer(Protocol):
-    """A rank of the network."""
+    """The members of ``dmtl.Peer`` that checkpoints and callbacks use."""
 
     @property
     def rank(self) -> int:
-        """Its number."""
+        """The index of this rank."""
 
     @property
     def size(self) -> int:
@@ -33,18 +33,18 @@ class CheckpointPeer(Protocol):
 
     @property
     def averages(self) -> int:
-        """How often it has exchanged."""
+        """The number of exchanges in which this rank has taken part."""
 
     @property
     def folder(self) -> str:
-        """The setting ``out``; empty: there is none."""
+        """The run folder (the setting ``out``), or an empty string if there is none."""
 
     @property
     def lost(self) -> Collection[int]:
-        """The neighbours that it has given up."""
+        """The neighbours that have died or were disconnected."""
 
     def gather(self, numbers: Sequence[int]) -> Sequence[Sequence[int]]:
-        """Return the numbers of each rank; before the first exchange only."""
+        """Return the integers of each rank. All ranks call this, and only before the first exchange."""
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state of the network."""
@@ -57,16 +57,16 @@ class CheckpointPeer(Protocol):
 
 
 def allgather_values(peer: CheckpointPeer, value: Any) -> list[Any]:
-    """Return the plain value of each rank; all ranks call it, before their first exchange."""
+    """Return the JSON-serialisable ``value`` of each rank. All ranks call this, before their first exchange."""
     text = json.dumps(value).encode()
     numbers = [int.from_bytes(text[offset : offset + _BYTES]) for offset in range(0, len(text), _BYTES)]
     texts = [b""] * peer.size
     try:
         for offset in range(0, _MAX_BYTES // _BYTES, _NUMBERS):
-            gathered = peer.gather([len(numbers) > offset + _NUMBERS, *numbers[offset : offset + _NUMBERS]])
-            for rank, (_, *part) in enumerate(gathered):
-                texts[rank] += b"".join(number.to_bytes(_BYTES).lstrip(b"\0") for number in part)
-            if not any(has_more for has_more, *_ in gathered):
+            numbers_by_rank = peer.gather([len(numbers) > offset + _NUMBERS, *numbers[offset : offset + _NUMBERS]])
+            for rank, (_, *rank_numbers) in enumerate(numbers_by_rank):
+                texts[rank] += b"".join(number.to_bytes(_BYTES).lstrip(b"\0") for number in rank_numbers)
+            if not any(has_more for has_more, *_ in numbers_by_rank):
                 break
         return [json.loads(text) for text in texts]
     except (ValueError, OverflowError, RecursionError):
@@ -74,7 +74,7 @@ def allgather_values(peer: CheckpointPeer, value: Any) -> list[Any]:
 
 
 def choose_log_folder(peer: CheckpointPeer, averages: int) -> None:
-    """Give the log of a resumed run a folder that no earlier start has used; all ranks call it."""
+    """Direct the log of a run that resumes after ``averages`` exchanges to an unused subfolder. All ranks call this."""
     if not peer.folder:
         return
     matches = (

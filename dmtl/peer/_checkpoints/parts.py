@@ -1,4 +1,4 @@
-"""The states of what a loop saves: models, optimisers, arrays, random generators, and containers of these."""
+"""Reading and restoring the states of saved objects ("parts"): models, optimisers, arrays, generators, containers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["extract_state", "get_generator_states", "load_state", "set_generator
 
 
 def extract_state(part: Any) -> Any:
-    """Return what is saved of a part."""
+    """Return the state to save for an object, such as its ``state_dict``; a plain value is its own state."""
     if hasattr(part, "state_dict"):
         return part.state_dict()
     if isinstance(part, np.random.Generator):
@@ -31,13 +31,13 @@ def extract_state(part: Any) -> Any:
     return type(part)(map(extract_state, part)) if type(part) in (list, tuple) else part
 
 
-def load_state(part: Any, state: Any, where: str) -> bool:
-    """Give a part its state in place, and return whether that is possible.
+def load_state(part: Any, state: Any, label: str) -> bool:
+    """Load a saved state into an object in place, and return whether the object can be restored in place.
 
-    Raises ConfigError if the state is that of something else; ``where`` names the part.
+    Raises ConfigError if the state does not fit the object; ``label`` names the object in the message.
     """
     if isinstance(part, dict | list | tuple) and not hasattr(part, "load_state_dict"):
-        return _load_container(part, state, where)
+        return _load_container(part, state, label)
     try:
         if hasattr(part, "load_state_dict"):
             part.load_state_dict(state)
@@ -52,13 +52,13 @@ def load_state(part: Any, state: Any, where: str) -> bool:
         else:
             return False
     except (RuntimeError, ValueError, TypeError, KeyError) as error:
-        why = " ".join(str(error).split())[:300].rstrip(".")
-        raise ConfigError(f"{where} is not what was saved: {why}. Restore the same, or give another out.") from error
+        reason = " ".join(str(error).split())[:300].rstrip(".")
+        raise ConfigError(f"{label} is not what was saved: {reason}. Restore the same, or give another out.") from error
     return True
 
 
 def _load_array(part: Any, state: Any) -> None:
-    if tuple(part.shape) != (shape := tuple(np.shape(state))):  # or it might be broadcast
+    if tuple(part.shape) != (shape := tuple(np.shape(state))):  # Otherwise the state might be broadcast.
         raise ValueError(f"it has the shape {tuple(part.shape)}, and the checkpoint {shape}")
     if isinstance(part, np.ndarray):
         part[...] = state.numpy() if _is_torch(state, "Tensor") else state
@@ -66,36 +66,44 @@ def _load_array(part: Any, state: Any) -> None:
         part.detach().copy_(sys.modules["torch"].as_tensor(state))
 
 
-def _load_container(part: Any, state: Any, where: str) -> bool:
-    """Load each member in place, or put the saved one in its place; the container gets the saved length."""
+def _load_container(part: Any, state: Any, label: str) -> bool:
+    """Load each member in place or replace it by the saved value, and return whether the container is restored.
+
+    A list or dictionary gets the saved length. A tuple counts as restored only if all its members load in place.
+    """
     if not isinstance(state, Mapping if isinstance(part, dict) else list | tuple):
-        raise ConfigError(f"{where} is a {type(part).__name__}, and the checkpoint has a {type(state).__name__}.")
-    own = part if isinstance(part, dict) else dict(enumerate(part))
-    saved = state if isinstance(state, Mapping) else dict(enumerate(state))
-    for key in own.keys() - saved.keys():
-        if hasattr(own[key], "shape") or hasattr(own[key], "state_dict"):
-            raise ConfigError(f"{where}[{key!r}] is not in the checkpoint. Restore the same, or give another out.")
-    loaded = {key for key in saved if key in own and load_state(own[key], saved[key], f"{where}[{key!r}]")}
-    members = {key: own[key] if key in loaded else value for key, value in saved.items()}
+        raise ConfigError(f"{label} is a {type(part).__name__}, and the checkpoint has a {type(state).__name__}.")
+    current_members = part if isinstance(part, dict) else dict(enumerate(part))
+    saved_members = state if isinstance(state, Mapping) else dict(enumerate(state))
+    for key in current_members.keys() - saved_members.keys():
+        if hasattr(current_members[key], "shape") or hasattr(current_members[key], "state_dict"):
+            raise ConfigError(f"{label}[{key!r}] is not in the checkpoint. Restore the same, or give another out.")
+    loaded_keys = {
+        key
+        for key in saved_members
+        if key in current_members and load_state(current_members[key], saved_members[key], f"{label}[{key!r}]")
+    }
+    new_members = {key: current_members[key] if key in loaded_keys else value for key, value in saved_members.items()}
     if isinstance(part, tuple):
-        return len(loaded) == len(saved) == len(own)
+        return len(loaded_keys) == len(saved_members) == len(current_members)
     part.clear()
     if isinstance(part, dict):
-        part.update(members)
+        part.update(new_members)
     else:
-        part.extend(members.values())
+        part.extend(new_members.values())
     return True
 
 
-def _is_torch(part: Any, name: str) -> bool:
+def _is_torch(part: Any, class_name: str) -> bool:
+    """Return whether an object is an instance of ``torch.<class_name>``, without importing PyTorch."""
     torch = sys.modules.get("torch")
-    return torch is not None and isinstance(part, getattr(torch, name))
+    return torch is not None and isinstance(part, getattr(torch, class_name))
 
 
 def get_generator_states() -> dict[str, Any]:
-    """Return the states of the random generators of the whole process."""
-    version, words, normal = random.getstate()
-    states: dict[str, Any] = {"python": (version, np.array(words, np.uint32), normal)}
+    """Return the states of the global random generators of Python, NumPy and, if it is imported, PyTorch."""
+    version, words, cached_gaussian = random.getstate()
+    states: dict[str, Any] = {"python": (version, np.array(words, np.uint32), cached_gaussian)}
     states["numpy"] = np.random.get_state(legacy=False)  # noqa: NPY002
     if torch := sys.modules.get("torch"):
         states["torch"] = torch.get_rng_state().numpy()
@@ -105,9 +113,9 @@ def get_generator_states() -> dict[str, Any]:
 
 
 def set_generator_states(states: Mapping[str, Any]) -> None:
-    """Give the random generators of the whole process the states of ``get_generator_states``."""
-    version, words, normal = states["python"]
-    random.setstate((version, tuple(words.tolist()), normal))
+    """Restore the global random generators from a result of ``get_generator_states``."""
+    version, words, cached_gaussian = states["python"]
+    random.setstate((version, tuple(words.tolist()), cached_gaussian))
     np.random.set_state(states["numpy"])  # noqa: NPY002
     if (torch := sys.modules.get("torch")) and "torch" in states:
         torch.set_rng_state(torch.from_numpy(states["torch"]))

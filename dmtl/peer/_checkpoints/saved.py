@@ -1,22 +1,23 @@
-"""Checkpoints of a user's own loop: one folder for each rank, and the choice of the step from which all go on.
+"""Checkpoints of a user's training loop, in one folder for each rank, and the choice of the step to resume from.
 
 Theory of operation
 -------------------
 A rank writes and deletes in its own folder only, so ranks need no common disk and cannot disturb each other.
 
-*Saving.* Ranks wait for each other. So their n-th checkpoints belong together, however many steps each has
-taken or skipped, and a rank that writes one knows that all living ranks have the one before it on their disks. It keeps
-these two. Before the first exchange nothing holds the ranks together, and the oldest one stays as well.
+*Saving.* Ranks wait for each other when they save. So their n-th checkpoints belong together, however many steps each
+has taken or skipped, and a rank that writes one knows that all living ranks have the previous one on their disks. Each
+rank keeps these two. Before the first exchange the ranks are not synchronised, so the oldest checkpoint is kept as
+well.
 
-*Names.* A file has the user's step for people, and for dmtl the number of the job's start and that of the save. A start
-may leave a checkpoint on some ranks only. The next one goes on from the one before, and saves the same step again;
-by its number the two are never mixed.
+*Names.* A file name has the user's step, for human readers, and a key for dmtl: the number of the *start* (one launch
+of the job) and the number of the save. A start may leave a checkpoint on some ranks only. The next start resumes from
+the previous checkpoint and saves the same step again; the start number keeps the two versions apart.
 
-*Restoring.* The ranks tell each other what they have. Among the checkpoints of the rank that came furthest they take
-the one that most ranks have, the newest of these. If all have it, the run goes on as if it had never stopped. A rank
-that lacks it has died while the others went on: it takes its own last state, and their counters, so that all loops
-continue at the same step. A rank that finds its file damaged withdraws it, and all choose again. All decide from the
-same answers, so all raise the same error.
+*Restoring.* Each rank sends the others an *offer*, which lists its checkpoints. Among the checkpoints of the most
+advanced rank they take the one that most ranks have, and the newest in a tie. If all have it, the run continues as if
+it had never stopped. A rank that lacks it has died while the others went on: it takes its own last state, and the
+others' counters (saved integers such as the epoch), so that all loops continue at the same step. A rank that finds its
+file damaged withdraws it, and all choose again. All decide from the same offers, so all raise the same error.
 """
 
 from __future__ import annotations
@@ -44,49 +45,49 @@ from dmtl.runtime.observers import warn
 __all__ = ["Checkpoints"]
 
 KEPT = 2
-"""checkpoints of each rank: another rank may have died before it wrote the last one"""
-# The user's names are keywords, and so cannot collide with these.
+"""The number of checkpoints that each rank keeps; another rank may have died before it wrote the last one."""
+# The user's names are keyword arguments, and so cannot collide with these dotted names.
 _NETWORK = "dmtl.network"
 _GENERATORS = "dmtl.generators"
 _MAX_OFFERED = 16
-"""checkpoints that a rank offers, and counters of each"""
+"""The largest number of checkpoints in a rank's offer, and of counters in each checkpoint."""
 
 _Key = tuple[int, int]
-"""numbers of the start and of the save; of earlier releases 0 and the number of averages"""
+"""The start number and the save number. A checkpoint of an earlier release has 0 and the number of exchanges."""
 
 
 class _Head(NamedTuple):
-    """What the other ranks learn of a checkpoint."""
+    """The header of a checkpoint, which is shared with the other ranks."""
 
     key: _Key
     step: int
     averages: int
     ranks: int
     first: bool
-    """whether other ranks may have had no checkpoint at all when it was written"""
+    """Whether other ranks may have had no checkpoint at all when this one was written."""
     after_loss: bool
-    """whether this rank had lost a neighbour"""
+    """Whether this rank had lost a neighbour when it wrote the checkpoint."""
     counters: dict[str, int]
-    """the whole numbers among the user's values"""
+    """The integers among the user's saved values, by name."""
 
 
 class _Offer(NamedTuple):
-    """The checkpoints that a rank has."""
+    """One rank's report of the checkpoints that it can resume from."""
 
     heads: list[_Head]
     damage: str
-    """why the newest file that cannot be read is not among them"""
+    """The error message of the last damaged file, which is left out of ``heads``, or an empty string."""
     error: str
-    """why this rank cannot go on"""
+    """The reason why this rank cannot resume, or an empty string."""
     results: bool
-    """whether an earlier start has left results"""
+    """Whether an earlier start has left results in the run folder."""
 
 
 class Checkpoints:
     """The checkpoints of one rank."""
 
     def __init__(self, peer: CheckpointPeer, overwrite: bool = False) -> None:
-        """``overwrite``: results without checkpoints may be replaced. Raises ConfigError without a folder."""
+        """Raise ConfigError without a run folder. With ``overwrite``, results without checkpoints may be replaced."""
         if not peer.folder:
             raise ConfigError("there is no folder to save in. Give join one: out=FOLDER.")
         self._peer = peer
@@ -94,158 +95,168 @@ class Checkpoints:
         self._out = Path(peer.folder).expanduser()
         self._own_folder = self._out / f"saved-rank-{peer.rank:04d}"
         self._key: _Key | None = None
-        """the numbers of this start and of its last save"""
+        """The number of this start and the number of its last save."""
         self._history: list[_Key] = []
-        """the checkpoints that this run has restored or written, the oldest first"""
+        """The keys of the retained checkpoints that this run has restored or written, the oldest first."""
         self._first = True
 
     def save(self, parts: Mapping[str, Any], synchronised: bool) -> None:
-        """Write the states of ``parts``, of the network and of the random generators; then delete older ones.
+        """Write the states of ``parts``, of the network and of the random generators; then delete older files.
 
         ``synchronised`` says that all living ranks have reached this save.
         """
         peer = self._peer
-        start, number = self._key or (1 + max((start for start, _ in self._list_files()), default=0), 0)
-        key = start, number + 1
+        start, save_number = self._key or (1 + max((start for start, _ in self._list_files()), default=0), 0)
+        key = start, save_number + 1
         counters = _select_counters(parts)
-        step = next((counters[name] for name in ("step", "epoch") if counters.get(name, -1) >= 0), number + 1)
-        first = self._first and not (synchronised and self._history)
-        head = _Head(key, step, peer.averages, peer.size, first, bool(peer.lost), counters)
+        step = next((counters[name] for name in ("step", "epoch") if counters.get(name, -1) >= 0), save_number + 1)
+        is_first = self._first and not (synchronised and self._history)
+        head = _Head(key, step, peer.averages, peer.size, is_first, bool(peer.lost), counters)
         values = {name: extract_state(part) for name, part in parts.items()}
         values |= {_NETWORK: peer.state_dict(), _GENERATORS: get_generator_states()}
-        archive.write(self._own_folder / f"step-{step:09d}.{start}-{number + 1}.zip", values, head._asdict())
+        archive.write(self._own_folder / f"step-{step:09d}.{start}-{save_number + 1}.zip", values, head._asdict())
         history = [*self._history, key]
         self._key = key
-        self._first = first
+        self._first = is_first
         self._history = history[-KEPT:] if synchronised else sorted({history[0], *history[-KEPT:]})
-        with suppress(OSError):  # a file too many is no reason to end a run
-            self._delete(others=synchronised or self._history[0][0] != start)
+        with suppress(OSError):  # A leftover file is no reason to end a run.
+            self._delete(include_earlier_starts=synchronised or self._history[0][0] != start)
 
-    def _delete(self, others: bool) -> None:
-        """Delete the files that no start can need; ``others``: those of earlier starts too."""
+    def _delete(self, include_earlier_starts: bool) -> None:
+        """Delete the files that no restart can need; with ``include_earlier_starts``, also those of earlier starts."""
         files = self._list_files()
-        oldest = self._history[0]
+        oldest_key = self._history[0]
         start, _ = self._history[-1]
-        if len(self._history) == 1:  # other ranks may not have this one yet
-            oldest = max((key for key in files if key < oldest), default=oldest)
+        if len(self._history) == 1:  # Other ranks may not have this checkpoint yet.
+            oldest_key = max((key for key in files if key < oldest_key), default=oldest_key)
         for key, path in files.items():
-            own = key[0] == start
-            if key not in self._history and (own or (others and key < oldest and not self._has_other_size(key, path))):
+            is_from_this_start = key[0] == start
+            if key not in self._history and (
+                is_from_this_start
+                or (include_earlier_starts and key < oldest_key and not self._has_other_size(key, path))
+            ):
                 path.unlink()
                 if not key[0]:
-                    with suppress(OSError):  # other ranks have their files there
+                    with suppress(OSError):  # Other ranks may still have files in this folder.
                         path.parent.rmdir()
         for partial_file in self._own_folder.glob(".step-*"):
             partial_file.unlink()
 
     def _has_other_size(self, key: _Key, path: Path) -> bool:
-        """Return whether a file is of another number of ranks: a script may have been started without mpirun."""
+        """Return whether a job with another number of ranks wrote a file, such as a script started without mpirun."""
         with suppress(archive.DamagedError):
             return self._count_ranks(key, path) != self._peer.size
         return False
 
     def _count_ranks(self, key: _Key, path: Path) -> int:
-        """Return the number of ranks of a checkpoint; for those of earlier releases, count the files of all ranks."""
+        """Return the number of ranks that saved a checkpoint. For earlier releases it is inferred from file names."""
         if key[0]:
             return int(archive.read_head(path).get("ranks", 0))
-        numbers = (re.fullmatch(r"rank-(\d+)\.pt", file.name) for file in self._out.glob("saved-[0-9]*/rank-*.pt"))
-        return max([self._peer.size, *(int(number[1]) + 1 for number in numbers if number)])
+        matches = (re.fullmatch(r"rank-(\d+)\.pt", file.name) for file in self._out.glob("saved-[0-9]*/rank-*.pt"))
+        return max([self._peer.size, *(int(match[1]) + 1 for match in matches if match)])
 
     def restore(self, parts: Mapping[str, Any]) -> dict[str, Any]:
-        """Give ``parts`` the states of the checkpoint that the ranks agree on, and return all other values.
+        """Load the checkpoint that the ranks agree on into ``parts``, and return all other saved values.
 
         Without any checkpoint nothing changes. Raises ResultsError for checkpoints that cannot be used, and ConfigError
         for a part that was not saved.
         """
         peer = self._peer
         files = self._list_files()
-        offers, target, own, values = self._agree(files)
-        last = max((head.key[0] for offer in offers for head in offer.heads), default=0)
-        last = max(numbers[0] for numbers in peer.gather([max([last, *(start for start, _ in files)])]))
-        self._key = last + 1, target.key[1] if target else 0
+        offers, target, own_head, values = self._agree(files)
+        last_start = max((head.key[0] for offer in offers for head in offer.heads), default=0)
+        last_start = max(numbers[0] for numbers in peer.gather([max([last_start, *(start for start, _ in files)])]))
+        self._key = last_start + 1, target.key[1] if target else 0
         if target is None:
             self._begin_afresh(offers)
             return {}
-        behind = [rank for rank, offer in enumerate(offers) if all(head.key != target.key for head in offer.heads)]
-        if behind:
+        lagging_ranks = [
+            rank for rank, offer in enumerate(offers) if all(head.key != target.key for head in offer.heads)
+        ]
+        if lagging_ranks:
             heads = [head for offer in offers for head in offer.heads if head.key == target.key]
-            died = any(head.after_loss for head in heads)
-            if died and peer.rank in behind:
+            has_rank_died = any(head.after_loss for head in heads)
+            if has_rank_died and peer.rank in lagging_ranks:
                 values |= _majority_counters([head.counters for head in heads])
             self._warn_on_rank_0(
-                f"{self._out} goes on from step {target.step}, which {name_ranks(behind)} did not save. Each such rank "
-                f"takes its own last state or its start{', and the counters of the others' if died else ''}."
+                f"{self._out} goes on from step {target.step}, which {name_ranks(lagging_ranks)} did not save. "
+                f"Each such rank takes its own last state or its start"
+                f"{', and the counters of the others' if has_rank_died else ''}."
             )
         if target.ranks > peer.size:
             values.pop(_NETWORK, None)
             self._warn_on_rank_0(
                 f"{self._out} has checkpoints of {target.ranks} ranks. Only the first {peer.size} go on from them."
             )
-        self._history = [own.key] if own else []
+        self._history = [own_head.key] if own_head else []
         self._first = False
-        network = values.pop(_NETWORK, {"averages": target.averages})
+        network_state = values.pop(_NETWORK, {"averages": target.averages})
         # A rank without a checkpoint needs the method of the others.
-        is_earlier = any(flag for (flag,) in peer.gather([int(is_of_earlier_auto(network))]))
-        peer.load_state_dict({"earlier_auto": is_earlier, **network})
+        has_earlier_auto = any(flag for (flag,) in peer.gather([int(is_of_earlier_auto(network_state))]))
+        peer.load_state_dict({"earlier_auto": has_earlier_auto, **network_state})
         choose_log_folder(peer, target.averages)
-        states = values.pop(_GENERATORS, None)
-        if own:
-            _load(parts, values, files[own.key])
-        if states:
-            set_generator_states(states)
+        generator_states = values.pop(_GENERATORS, None)
+        if own_head:
+            _load(parts, values, files[own_head.key])
+        if generator_states:
+            set_generator_states(generator_states)
         return values
 
     def _agree(self, files: Mapping[_Key, Path]) -> tuple[list[_Offer], _Head | None, _Head | None, dict[str, Any]]:
-        """Return what all ranks have, the checkpoint that they go on from, this rank's own one, and its values."""
+        """Return all ranks' offers, the header of the agreed checkpoint, and the header and values of this rank's file.
+
+        This rank's file is its newest one that is not later than the agreed checkpoint. A header is None if there is no
+        such checkpoint. All ranks call this.
+        """
         heads: dict[_Key, _Head] = {}
         damage = error = ""
         for key in sorted(files)[-_MAX_OFFERED:]:
             try:
                 heads[key] = _read_head(key, files[key], self._count_ranks(key, files[key]))
-            except archive.DamagedError as raised:
-                damage = str(raised)
-            except DmtlError as raised:
-                error = str(raised)
+            except archive.DamagedError as exception:
+                damage = str(exception)
+            except DmtlError as exception:
+                error = str(exception)
         if (
-            same_size := {key: head for key, head in heads.items() if head.ranks == self._peer.size}
-        ) and same_size != heads:
-            if (newest := heads[max(heads)]).key not in same_size:
+            matching_heads := {key: head for key, head in heads.items() if head.ranks == self._peer.size}
+        ) and matching_heads != heads:
+            if (newest_head := heads[max(heads)]).key not in matching_heads:
                 self._warn_on_rank_0(
-                    f"{self._out} has a later checkpoint of {newest.ranks} ranks, which is passed over."
+                    f"{self._out} has a later checkpoint of {newest_head.ranks} ranks, which is passed over."
                 )
-            heads = same_size
-        results = any(not path.name.startswith("saved-") for path in self._out.glob("*"))
+            heads = matching_heads
+        has_results = any(not path.name.startswith("saved-") for path in self._out.glob("*"))
         loaded_key: _Key | None = None
         values: dict[str, Any] = {}
         previous_offers = None
         while (
-            offers := self._gather_offers(_Offer([*heads.values()], damage[:500], error[:500], results))
+            offers := self._gather_offers(_Offer([*heads.values()], damage[:500], error[:500], has_results))
         ) != previous_offers:
             previous_offers = offers
             target = self._choose(offers)
-            own = max((head for head in heads.values() if target and head.key <= target.key), default=None)
-            if own and own.key != loaded_key:
-                loaded_key = own.key
+            own_head = max((head for head in heads.values() if target and head.key <= target.key), default=None)
+            if own_head and own_head.key != loaded_key:
+                loaded_key = own_head.key
                 try:
                     values = archive.read(files[loaded_key]) if loaded_key[0] else _read_earlier(files[loaded_key])
-                except archive.DamagedError as raised:
-                    damage = str(raised)
+                except archive.DamagedError as exception:
+                    damage = str(exception)
                     del heads[loaded_key]
-                except DmtlError as raised:
-                    error = str(raised)
+                except DmtlError as exception:
+                    error = str(exception)
         for offer in offers:
             if offer.damage and target:
                 self._warn_on_rank_0(f"{offer.damage}. The run goes on from step {target.step}.")
-        return offers, target, own, values if own else {}
+        return offers, target, own_head, values if own_head else {}
 
-    def _gather_offers(self, own: _Offer) -> list[_Offer]:
+    def _gather_offers(self, own_offer: _Offer) -> list[_Offer]:
         try:
-            return msgspec.convert(allgather_values(self._peer, own), list[_Offer])
+            return msgspec.convert(allgather_values(self._peer, own_offer), list[_Offer])
         except msgspec.ValidationError:
             raise TransportError("not all ranks call restore. Call it on all of them, at the same place.") from None
 
     def _choose(self, offers: Sequence[_Offer]) -> _Head | None:
-        """Return the checkpoint to go on from; None: the start. Raise ResultsError if there are some, and none fits."""
+        """Return the checkpoint to resume from, or None to start afresh; raise ResultsError if all are unusable."""
         advice = f"or give another out than {self._out} to start afresh"
         heads = [head for offer in offers for head in offer.heads]
         for offer in offers:
@@ -253,28 +264,39 @@ class Checkpoints:
                 raise ResultsError(offer.error)
             if offer.damage and not offer.heads:
                 raise ResultsError(f"{offer.damage}. Its rank has no other one. Bring back the file, {advice}.")
-        if other := next((head.ranks for head in heads if head.ranks < len(offers)), 0):
-            raise ResultsError(f"the checkpoints are of {other} ranks, not of {len(offers)}. Start {other}, {advice}.")
+        if saved_rank_count := next((head.ranks for head in heads if head.ranks < len(offers)), 0):
+            raise ResultsError(
+                f"the checkpoints are of {saved_rank_count} ranks, not of {len(offers)}. "
+                f"Start {saved_rank_count}, {advice}."
+            )
         if not heads:
             return None
-        holders = Counter(head.key for head in heads)
-        furthest = max((offer.heads for offer in offers), key=lambda own: max((h.key for h in own), default=(-1, 0)))
-        target = max(furthest, key=lambda head: (holders[head.key], head.key))
-        lacking = [rank for rank, offer in enumerate(offers) if all(head.key > target.key for head in offer.heads)]
-        if not lacking or (target.key[0] and any(head.after_loss for head in heads if head.key == target.key)):
+        holder_counts = Counter(head.key for head in heads)
+        leading_heads = max(
+            (offer.heads for offer in offers), key=lambda rank_heads: max((h.key for h in rank_heads), default=(-1, 0))
+        )
+        target = max(leading_heads, key=lambda head: (holder_counts[head.key], head.key))
+        ranks_without_file = [
+            rank for rank, offer in enumerate(offers) if all(head.key > target.key for head in offer.heads)
+        ]
+        if not ranks_without_file or (
+            target.key[0] and any(head.after_loss for head in heads if head.key == target.key)
+        ):
             return target
         if all(head.first for head in heads):
             return None
         raise ResultsError(
-            f"{name_ranks(lacking)} cannot go on from step {target.step}: there is no checkpoint in "
-            f"{self._out}/saved-rank-{lacking[0]:04d}. Bring that folder back, or copy that of another rank, {advice}."
+            f"{name_ranks(ranks_without_file)} cannot go on from step {target.step}: there is no checkpoint in "
+            f"{self._out}/saved-rank-{ranks_without_file[0]:04d}. Bring that folder back, "
+            f"or copy that of another rank, {advice}."
         )
 
     def _begin_afresh(self, offers: Sequence[_Offer]) -> None:
-        results = any(offer.results for offer in offers) and not self._overwrite
-        if results or any(offer.heads for offer in offers):
+        """Warn if an earlier start has left files, and move the log to a subfolder so that its results are kept."""
+        has_results_to_keep = any(offer.results for offer in offers) and not self._overwrite
+        if has_results_to_keep or any(offer.heads for offer in offers):
             self._warn_on_rank_0(f"{self._out} starts afresh: the last start ended before all ranks had saved once.")
-        if results:
+        if has_results_to_keep:
             choose_log_folder(self._peer, 0)
 
     def _warn_on_rank_0(self, text: str) -> None:
@@ -282,7 +304,7 @@ class Checkpoints:
             warn([text])
 
     def _list_files(self) -> dict[_Key, Path]:
-        """Return the files of this rank, with those of earlier releases."""
+        """Return this rank's checkpoint files by their keys, including files of earlier releases."""
         files = {}
         for path in self._out.glob("saved-[0-9]*"):
             file = path / f"rank-{self._peer.rank:04d}.pt"
@@ -295,6 +317,7 @@ class Checkpoints:
 
 
 def _select_counters(values: Mapping[str, Any]) -> dict[str, int]:
+    """Return the first ``_MAX_OFFERED`` integers among the saved values that are small enough to be sent, by name."""
     integer_names = [name for name, value in values.items() if type(value) is int or isinstance(value, np.integer)]
     return {
         name: int(values[name])
@@ -303,22 +326,22 @@ def _select_counters(values: Mapping[str, Any]) -> dict[str, int]:
 
 
 def _majority_counters(counters: Sequence[Mapping[str, int]]) -> dict[str, int]:
-    """Return the counters in which most of these ranks agree."""
-    votes = Counter(pair for own in counters for pair in own.items())
+    """Return the counters that have the same value on more than half of the ranks, from one mapping for each rank."""
+    votes = Counter(pair for rank_counters in counters for pair in rank_counters.items())
     return {name: value for (name, value), count in votes.items() if 2 * count > len(counters)}
 
 
 def _load(parts: Mapping[str, Any], values: dict[str, Any], path: Path) -> None:
-    """Load the parts in place, and take their states out of ``values``; what cannot be changed stays there."""
-    if missing := [name for name in parts if name not in values]:
-        raise ConfigError(f"{path} has no {missing[0]!r}. It has: {', '.join(values)}.")
+    """Load the parts in place and remove their states from ``values``; the states of immutable parts stay there."""
+    if missing_names := [name for name in parts if name not in values]:
+        raise ConfigError(f"{path} has no {missing_names[0]!r}. It has: {', '.join(values)}.")
     for name, part in parts.items():
         if load_state(part, values[name], f"{path}: {name}"):
             del values[name]
 
 
 def _read_head(key: _Key, path: Path, ranks: int) -> _Head:
-    if not key[0]:  # nothing says whether neighbours were lost
+    if not key[0]:  # A file of an earlier release does not record whether neighbours were lost.
         return _Head(key, key[1], key[1], ranks, False, True, _select_counters(_read_earlier(path)))
     head = archive.read_head(path)
     try:
@@ -328,12 +351,12 @@ def _read_head(key: _Key, path: Path, ranks: int) -> _Head:
 
 
 def _read_earlier(path: Path) -> dict[str, Any]:
-    """Return the values of a file that ``torch.save`` has written."""
+    """Return the values of a checkpoint that an earlier release has written with ``torch.save``."""
     torch = optional_module("restore", "torch", "torch", "torch")
     try:
-        values = dict(torch.load(path, map_location="cpu", weights_only=True))  # no code of whoever wrote the file
+        values = dict(torch.load(path, map_location="cpu", weights_only=True))  # Run no code from the file.
     except Exception as error:
-        why = " ".join(str(error).split())[:200]
-        raise archive.DamagedError(f"{path} is no checkpoint, or damaged: {why}") from error
+        reason = " ".join(str(error).split())[:200]
+        raise archive.DamagedError(f"{path} is no checkpoint, or damaged: {reason}") from error
     checked(values.pop("dmtl.format", 2), path)
     return values

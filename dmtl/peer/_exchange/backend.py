@@ -1,4 +1,4 @@
-"""What a peer needs from the environment in which it runs: MPI, the threads of ``dmtl.spawn``, or no network."""
+"""The interfaces between a peer and its environment, which is MPI, the threads of ``dmtl.spawn``, or no network."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Wire(Protocol):
 
     @property
     def lost(self) -> Mapping[int, LostEdge]:
-        """The neighbours whose edges were given up."""
+        """The neighbours that have been disconnected, with the round and the reason of each loss."""
 
     def post(self, targets: Sequence[int], message: NDArray[Any]) -> None:
         """Start sending a message. The caller must not change it until ``collect`` has flushed."""
@@ -33,10 +33,10 @@ class Wire(Protocol):
         """
 
     def violate(self, target: int, message: NDArray[Any], attack: ProtocolAttack) -> None:
-        """Send a message as an attack on the transport distorts it."""
+        """Send a message as distorted by an attack on the transport protocol."""
 
-    def give_up(self, rank: int, why: str) -> None:
-        """Give up the edge to a neighbour."""
+    def give_up(self, rank: int, reason: str) -> None:
+        """Disconnect from a neighbour; ``reason`` describes its fault, as in "sends a malformed header"."""
 
     def play(self, work: Callable[[], None]) -> None:
         """Run ``work`` as one round of the transport."""
@@ -47,35 +47,38 @@ class Connection(NamedTuple):
 
     plan: Plan
     node: Node
-    """this rank's node for the first tensor group"""
+    """This rank's node for the first tensor group."""
     wire: Wire | Exchange
-    """an ``Exchange`` if the transport is asynchronous"""
+    """The connection to the neighbours, which is an ``Exchange`` if the transport is asynchronous."""
     hops: int
-    """upper bound on the diameter of the graph, ignoring the direction of edges"""
+    """An upper bound on the diameter of the graph, ignoring the direction of edges."""
 
 
 class PeerBackend(Protocol):
-    """The network as a peer sees it."""
+    """The interface through which a peer uses the network."""
 
     rank: int
     size: int
     neighbours: tuple[int, ...]
-    """the ranks whose models this rank receives"""
+    """The ranks whose models this rank receives."""
     plain_links: bool
-    """whether all links go both ways, are active in every round, and have no coarse compressor"""
+    """Whether all links go both ways, are active in every round, and have no coarse compressor."""
     folder: str
-    """the run folder; empty if there is none"""
+    """The run folder, or an empty string if there is none."""
     settings: dict[str, Any]
-    """the settings of the run; ``out`` is where the log is written"""
+    """The settings of the run; ``out`` is the folder in which the log is written."""
 
     def allgather(self, numbers: Sequence[int]) -> Sequence[Sequence[int]]:
-        """Return each rank's numbers, up to 256 non-negative ones. Collective, and only before ``connect``."""
+        """Return each rank's ``numbers``, up to 256 non-negative integers. All ranks call this, before ``connect``."""
 
     def connect(self, dtype: str, check: Callable[[], None]) -> Connection:
-        """Plan the run and connect to the neighbours. Collective; ``check`` raises errors that all ranks must see."""
+        """Plan the run and connect to the neighbours.
+
+        All ranks call this. ``check`` raises the errors that all ranks must see.
+        """
 
     def others_exchange(self, can_serve: bool) -> bool:
-        """Return whether this rank, which ends without having exchanged, must serve other ranks. Collective."""
+        """Return whether this rank, which ends without any exchange, must serve other ranks. The call is collective."""
 
     def record(self, state: NodeState) -> None:
         """Write the statistics of the last exchange to the run's log."""
@@ -88,7 +91,7 @@ class PeerBackend(Protocol):
 
 
 class SingleRankBackend:
-    """A network of one rank."""
+    """The backend of a peer that is the only rank of its network."""
 
     rank = 0
     size = 1
@@ -108,7 +111,7 @@ class SingleRankBackend:
         raise TypeError("a network of one rank is never connected")
 
     def others_exchange(self, can_serve: bool) -> bool:
-        """Return False."""
+        """Return False, because there are no other ranks."""
         return False
 
     def record(self, state: NodeState) -> None:

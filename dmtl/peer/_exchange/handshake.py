@@ -3,16 +3,16 @@
 Theory of operation
 -------------------
 All ranks take *turns* in lockstep. A turn begins with a header of some twenty bytes on every edge, in both directions.
-It holds the key of the group that the rank wants to exchange, its weight, and the keys of the groups that it can serve
-on demand. Both ends of an edge have both headers, so they decide alike, without a further message, which groups travel
-on it. Groups travel in the order of their keys, which rules out a deadlock.
+It holds the key of the group that the rank wants to exchange, its site weight, and the keys of the groups that it can
+serve on demand. Both ends of an edge have both headers, so they decide alike, without a further message, which groups
+travel on it. Groups travel in the order of their keys, which rules out a deadlock.
 
 A rank is *idle* if its loop has ended or has reached a checkpoint: it requests nothing. Idle ranks forward the keys
-that they have heard of, once for each hop of the graph's diameter. So they all learn in the same turn whether any rank
+that they have received, once for each hop of the graph's diameter. So they all learn in the same turn whether any rank
 is still training, and either all of them exchange or all of them stop waiting.
 
 A rank that can exchange only its own group sends the first chunks *eagerly*, right behind its header, which therefore
-adds no latency. A malformed header costs its sender the edge.
+adds no latency. A neighbour that sends a malformed header is disconnected.
 """
 
 from __future__ import annotations
@@ -30,25 +30,25 @@ from dmtl.peer._exchange.backend import Wire
 __all__ = ["CHUNK_LENGTH", "MAX_KEYS", "PAUSE", "ActiveEdges", "Handshake", "Header"]
 
 CHUNK_LENGTH = 2**19 - 1
-"""most numbers in one message; on longer vectors screens load a compiler, which takes more memory than many models"""
+"""The most entries in one message. On longer vectors screens load a compiler, which outweighs many models in memory."""
 MAX_KEYS = 32
 PAUSE = 2**32 - 1
-"""a key of no group, by which an idle rank says that it will train again"""
+"""A key that belongs to no group, with which an idle rank announces that it will train again."""
 _FIXED_FIELDS = Struct("<HHId")
-"""turn, number of eager messages, key and weight; the served keys follow"""
+"""The layout of a header's turn, number of eager messages, key and weight. The served keys follow these fields."""
 
 
 class Header(NamedTuple):
-    """What a rank announces at the beginning of a turn."""
+    """The announcement that a rank sends to its neighbours at the beginning of a turn."""
 
     key: int
-    """key of the group that it wants to exchange; 0 if it is idle"""
+    """The key of the tensor group that the rank wants to exchange, or 0 if the rank is idle."""
     served_keys: Collection[int]
-    """keys of the groups that it can exchange on demand"""
+    """The keys of the groups that the rank can exchange on demand."""
     weight: float = 0.0
-    """0 if it states no weight"""
+    """The rank's site weight, or 0 if it states none."""
     eager_messages: int = 0
-    """number of messages of its group that follow at once"""
+    """The number of messages of the requested group that directly follow the header."""
 
 
 class Handshake:
@@ -63,46 +63,50 @@ class Handshake:
         self.turn = 0
         self._buffers = {rank: np.empty(_FIXED_FIELDS.size + 4 * MAX_KEYS, np.uint8) for rank in self.neighbours}
 
-    def swap_headers(self, own: Header, eager: Sequence[NDArray[Any]] = ()) -> dict[int, Header]:
-        """Begin a turn, and return the headers of the neighbours that are still connected."""
+    def swap_headers(self, own_header: Header, eager_chunks: Sequence[NDArray[Any]] = ()) -> dict[int, Header]:
+        """Begin a turn: send the header and any eager chunks, and return the headers of the connected neighbours."""
         self.turn += 1
-        self._send(own, self.neighbours)
-        for message in eager:
+        self._send(own_header, self.neighbours)
+        for message in eager_chunks:
             self.wire.post(self.targets, message)
         return self._receive(self.neighbours)
 
     def negotiate(
-        self, own: Header, headers: Mapping[int, Header], pausing: bool = False
+        self, own_header: Header, headers: Mapping[int, Header], is_pausing: bool = False
     ) -> tuple[dict[int, list[int]], set[int]]:
-        """Return the neighbours with which each key's group is exchanged, and all keys that any rank requests.
+        """Return the neighbours with which to exchange each group, by its key, and all keys known to be requested.
 
-        The requested keys include ``PAUSE`` if an idle rank is only ``pausing``.
+        The requested keys include ``PAUSE`` if an idle rank will train again, which this rank announces by
+        ``is_pausing``.
         """
-        requested_on_edge = {rank: {own.key, header.key} for rank, header in headers.items()}
-        requested = {own.key, PAUSE if pausing else 0, *(header.key for header in headers.values())} - {0}
-        idle = [] if own.key else [rank for rank, header in headers.items() if not header.key]
-        for _ in range(self.hops if idle else 0):
-            forwarded = sorted(requested, key=lambda key: (key not in own.served_keys, key))[:MAX_KEYS]
-            self._send(Header(0, forwarded), idle)
-            for rank, header in self._receive(idle).items():
-                requested_on_edge[rank] = {*forwarded, *header.served_keys}
-                requested.update(header.served_keys)
+        keys_by_neighbour = {rank: {own_header.key, header.key} for rank, header in headers.items()}
+        wanted_keys = {own_header.key, PAUSE if is_pausing else 0, *(header.key for header in headers.values())} - {0}
+        idle_neighbours = [] if own_header.key else [rank for rank, header in headers.items() if not header.key]
+        for _ in range(self.hops if idle_neighbours else 0):
+            forwarded_keys = sorted(wanted_keys, key=lambda key: (key not in own_header.served_keys, key))[:MAX_KEYS]
+            self._send(Header(0, forwarded_keys), idle_neighbours)
+            for rank, header in self._receive(idle_neighbours).items():
+                keys_by_neighbour[rank] = {*forwarded_keys, *header.served_keys}
+                wanted_keys.update(header.served_keys)
         partners: dict[int, list[int]] = {}
         for rank, header in headers.items():
-            keys = requested_on_edge[rank].intersection(own.served_keys, header.served_keys)
+            keys = keys_by_neighbour[rank].intersection(own_header.served_keys, header.served_keys)
             for key in keys:
                 partners.setdefault(key, []).append(rank)
             if header.key not in keys and rank in self.sources:
-                for _ in range(header.eager_messages):  # discard chunks of a group that this rank does not have
+                for _ in range(header.eager_messages):  # Discard chunks of a group that this rank does not have.
                     self.wire.collect({rank: np.empty(CHUNK_LENGTH)}, flush=False)
-        return partners, requested
+        return partners, wanted_keys
 
-    def _send(self, own: Header, ranks: Sequence[int]) -> None:
-        fixed = _FIXED_FIELDS.pack(self.turn & 0xFFFF, own.eager_messages, own.key, own.weight)
-        keys = pack(f"<{len(own.served_keys)}I", *own.served_keys)
-        self.wire.post(ranks, np.frombuffer(fixed + keys, np.uint8))
+    def _send(self, own_header: Header, ranks: Sequence[int]) -> None:
+        fixed_bytes = _FIXED_FIELDS.pack(
+            self.turn & 0xFFFF, own_header.eager_messages, own_header.key, own_header.weight
+        )
+        key_bytes = pack(f"<{len(own_header.served_keys)}I", *own_header.served_keys)
+        self.wire.post(ranks, np.frombuffer(fixed_bytes + key_bytes, np.uint8))
 
     def _receive(self, ranks: Sequence[int]) -> dict[int, Header]:
+        """Return the valid headers of these ranks, and disconnect any rank whose header is malformed."""
         headers = {}
         lengths = self.wire.collect({rank: self._buffers[rank] for rank in ranks}, flush=False)
         for rank in ranks:
@@ -121,23 +125,23 @@ class Handshake:
 class ActiveEdges:
     """The edges on which one tensor group travels in this turn. They are known after ``resolve``."""
 
-    def __init__(self, handshake: Handshake, own: Header) -> None:
+    def __init__(self, handshake: Handshake, own_header: Header) -> None:
         self.handshake = handshake
-        self.own = own
+        self.own = own_header
         self.headers: Mapping[int, Header] = {}
         self.ranks: Sequence[int] = ()
-        """the neighbours at the other ends of the edges"""
+        """The neighbours at the other ends of the edges."""
         self._is_resolved = False
 
-    def resolve(self, eager: Sequence[NDArray[Any]] = ()) -> bool:
-        """Do the handshake, unless it is done; return whether the ``eager`` messages were sent to all targets."""
+    def resolve(self, eager_chunks: Sequence[NDArray[Any]] = ()) -> bool:
+        """Do the handshake unless it is done already, and return whether ``eager_chunks`` were sent to all targets."""
         if self._is_resolved:
             return False
-        own = self.own._replace(eager_messages=len(eager))
-        headers = self.handshake.swap_headers(own, eager)
-        partners, _ = self.handshake.negotiate(own, headers)
-        self.set_result(headers, partners.get(own.key, ()))
-        return bool(eager)
+        own_header = self.own._replace(eager_messages=len(eager_chunks))
+        headers = self.handshake.swap_headers(own_header, eager_chunks)
+        partners, _ = self.handshake.negotiate(own_header, headers)
+        self.set_result(headers, partners.get(own_header.key, ()))
+        return bool(eager_chunks)
 
     def set_result(self, headers: Mapping[int, Header], ranks: Sequence[int]) -> None:
         """Store the result of a handshake."""

@@ -1,4 +1,4 @@
-"""What the log of a run gets from a training loop: its metrics and the statistics of its messages, but no model."""
+"""The records that a training loop writes to the run's log: its metrics and message statistics, but no model."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ EVENT_FIELDS = frozenset(
     """event rank round time seconds clock bytes trust status age rejected distance bound weights verdicts refused
     resumed format""".split()  # noqa: SIM905
 )
-"""the names that events in the log use themselves, and that a logged metric must not overwrite"""
+"""The field names of the log's own events, which a user's metric must not overwrite."""
 _TILE = 2**15
 
 
 def squared_distances(rows: Mat) -> Vec:
-    """Return (k,) the squared distances of ``rows[1:]`` from ``rows[0]``, without a copy of a row."""
+    """Return the squared distances (k,) of ``rows[1:]`` from ``rows[0]``, without copying a whole row."""
     total = np.zeros(len(rows) - 1)
     for offset in range(0, rows.shape[1], _TILE):
         differences = rows[1:, offset : offset + _TILE] - rows[0, offset : offset + _TILE]
@@ -34,17 +34,17 @@ def squared_distances(rows: Mat) -> Vec:
 
 
 class MessageStatistics(NamedTuple):
-    """What has become of the k messages of one exchange."""
+    """Statistics of the k messages that a rank has received in one exchange."""
 
     trust: Vec
-    """(k,) the fraction of each message that was used"""
+    """The fraction (k,) of each message that was used."""
     age: NDArray[np.int64]
-    """(k,) the age of each message; -1 if none has arrived"""
+    """The age (k,) of each message in rounds, or -1 where none has arrived."""
     invalid: NDArray[np.bool_] | None = None
-    """(k,) whether it was rejected before the screen; None if none was"""
+    """The mask (k,) of the messages that were rejected before the screen. None means that no message was rejected."""
     status: NDArray[np.int8] | None = None
     squares: Vec | None = None
-    """(k,) squared distances from the own message; None if they were not measured"""
+    """The squared distances (k,) from this rank's own message, or None if they were not measured."""
 
     @classmethod
     def initial(cls, view: View) -> MessageStatistics:
@@ -59,16 +59,16 @@ class MessageStatistics(NamedTuple):
 
     @classmethod
     def from_chunks(cls, chunks: Sequence[tuple[float, MessageStatistics]], squares: Vec | None) -> MessageStatistics:
-        """Return the mean over chunks, each given with its fraction of the vector."""
-        trust, age, invalid, status, _ = chunks[-1][1]
+        """Combine the statistics of a message's chunks, each of which is paired with its share of the vector."""
+        trust, age, invalid_mask, status, _ = chunks[-1][1]
         if any(chunk.trust is not trust for _, chunk in chunks):
             trust = np.average([chunk.trust for _, chunk in chunks], axis=0, weights=[share for share, _ in chunks])
             invalid_masks = [chunk.invalid for _, chunk in chunks if chunk.invalid is not None]
-            invalid = np.logical_or.reduce(invalid_masks) if invalid_masks else None
-        return cls(trust, age, invalid, status, squares)
+            invalid_mask = np.logical_or.reduce(invalid_masks) if invalid_masks else None
+        return cls(trust, age, invalid_mask, status, squares)
 
     def to_state(self, view: View, round: int) -> NodeState:
-        """Return the state of a ``LoggingNode``, in which each message is one number: its distance from the own one."""
+        """Return a state for a ``LoggingNode``, in which each message is reduced to its distance from this rank's."""
         block = np.zeros((1 + len(self.age), 1, 1))
         if self.squares is not None:
             block[1:, 0, 0] = np.sqrt(self.squares)
@@ -106,7 +106,7 @@ class _LoggedTask(Task):
 
 
 class LoggingNode(Node):
-    """Represents a rank's training loop to the runner, which writes the log. It runs no rounds."""
+    """A node that represents a rank's training loop to the runner, which writes the log. It runs no rounds."""
 
     __slots__ = ("_loop",)
 

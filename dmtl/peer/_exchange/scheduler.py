@@ -2,14 +2,15 @@
 
 Theory of operation
 -------------------
-A *tensor group* (``SharedTensors``) is something that a loop shares: a model, the parameters of an optimiser, some
-vectors. Its key is a hash of the names and shapes of its tensors, so only matching groups are ever exchanged. The first
-groups of all ranks are compared before the first exchange, and a difference is an error on all ranks. Later a rank
-knows only its neighbours, and must not let one of them end its run: it goes on without a neighbour whose group differs,
-and raises an error only if most of them differ.
+A *tensor group* (``SharedTensors``) is a set of tensors that a loop shares, such as a model, the parameters of an
+optimiser, or plain vectors. Its key is a hash of the names and shapes of its tensors, so only matching groups are ever
+exchanged. The first groups of all ranks are compared before the first exchange, and a difference is an error on all
+ranks. Later a rank knows only its neighbours, and must not let one of them end its run: it goes on without a neighbour
+whose group differs, and raises an error only if most of them differ.
 
-A rank whose loop has ended serves the exchanges of the others until all have ended. It also waits in this way before it
-exchanges a group that it could not serve on demand, because other ranks may still be taking optimiser steps.
+A rank *serves* an exchange if it takes part at a neighbour's request. A rank whose loop has ended is *idle*, and serves
+the exchanges of the others until all have ended. It also waits in this way before it exchanges a group that it could
+not serve on demand, because other ranks may still be taking optimiser steps.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ __all__ = ["ExchangeScheduler", "SharedTensors", "hash_key"]
 SERVED_PER_OWN = 100
 """An idle rank serves at most this many times its own exchanges, because a Byzantine rank may never end."""
 MIN_SERVED = 10_000
-"""The limit is never below this number."""
+"""The limit on the exchanges that an idle rank serves is never below this number."""
 
 
 @lru_cache(maxsize=64)
@@ -51,17 +52,17 @@ class SharedTensors(ABC):
     """A group of tensors that a training loop shares with its neighbours."""
 
     key = 0
-    """hash of the names and shapes; 0 while the group cannot be exchanged"""
+    """The hash of the tensors' names and shapes, or 0 while the group cannot be exchanged."""
     signature: Signature = ()
     view: TensorView
     dtype: np.dtype[Any]
     weight = 0.0
     always_served = False
-    """whether the rank serves the group at any time, and not only while it is idle"""
+    """Whether the rank serves the group at any time, and not only while it is idle."""
     counted = True
-    """whether an exchange of the group adds to ``Peer.averages``"""
+    """Whether an exchange of the group adds to ``Peer.averages``."""
     essential = False
-    """whether it is an error if most neighbours have ended without this group"""
+    """Whether it is an error if most neighbours have ended without this group."""
 
     def refresh(self) -> None:  # noqa: B027  # most groups cannot change after the loop has last used them
         """Read the user's tensors again, before the rank becomes idle."""
@@ -74,18 +75,18 @@ class SharedTensors(ABC):
         """
 
     def serve(self, edges: ActiveEdges) -> TensorChannel | None:
-        """Do an exchange that another rank has requested."""
+        """Take part in an exchange that another rank has requested, and return the channel that it used."""
         return self.exchange(edges)
 
 
 class ExchangeScheduler:
-    """One rank's side of all exchanges."""
+    """The scheduler of one rank's exchanges, both those that its loop requests and those that it serves for others."""
 
     def __init__(self, backend: PeerBackend, loop: Loop, weight_limit: float | None) -> None:
         self.backend = backend
         self.loop = loop
         self.groups: list[SharedTensors] = []
-        """the groups that the rank can serve"""
+        """The tensor groups that the rank can serve."""
         self.exchange_count = 0
         self.last_statistics: MessageStatistics | None = None
         self.connection: Connection | None = None
@@ -93,7 +94,8 @@ class ExchangeScheduler:
         self.has_left = False
         self.channels: dict[int, TensorChannel] = {}
         self.saved_channels: dict[int, Mapping[str, Any]] = {}
-        """key -> the loaded state of a channel that has not been used since"""
+        """The channel states that were loaded from a checkpoint and have not been used yet, by the key of their group.
+        """
         self._weight_limit = weight_limit
         self._handshake: Handshake | None = None
         self._future: Future[Any] | None = None
@@ -102,7 +104,7 @@ class ExchangeScheduler:
         self._count_when_recorded = 0
         self._count_when_connected = 0
         self._rounds_behind = 0
-        """exchanges by which this rank's checkpoint is older than the newest one of any rank"""
+        """The number of exchanges by which this rank's checkpoint is older than the newest one of any rank."""
         self._warned_ranks: set[int] = set()
         self._last_key = 0
 
@@ -113,7 +115,7 @@ class ExchangeScheduler:
 
     @property
     def lost(self) -> frozenset[int]:
-        """The neighbours whose edges were given up."""
+        """The neighbours that have died or were disconnected."""
         return frozenset(self.connection.wire.lost if self.connection else ())
 
     def get_channel(
@@ -128,9 +130,9 @@ class ExchangeScheduler:
             channel = TensorChannel(
                 self.connection, self.loop, vectors, group.dtype, half_precision, algorithm, self._weight_limit
             )
-            saved = self.saved_channels.pop(group.key, {"round": 0})
+            saved_state = self.saved_channels.pop(group.key, {"round": 0})
             missed_rounds = 0 if self.channels else self._rounds_behind
-            channel.load_state_dict({**saved, "round": saved["round"] + missed_rounds})
+            channel.load_state_dict({**saved_state, "round": saved_state["round"] + missed_rounds})
             self.channels[group.key] = channel
         return self.channels[group.key]
 
@@ -140,13 +142,13 @@ class ExchangeScheduler:
             self.channels.pop(key, None)
 
     def connect(self, group: SharedTensors) -> None:
-        """Connect for a first exchange of this group, unless the rank is connected. Collective."""
+        """Connect for a first exchange of this group, unless the rank is connected already. All ranks call this."""
         if self.has_left:
             raise ConfigError(f"rank {self.backend.rank} has left the network. Average inside the with block.")
         if self.connection or self.backend.size == 1:
             return
         self.on_connect()
-        # The plan calls the task once. Zeros that nobody reads take no memory, and a copy of the model would.
+        # Planning calls the task once. Untouched zeros take no memory, whereas a copy of the model would.
         dim = group.view.dim
         self.loop.tensors = TensorView(dim, lambda: np.zeros(dim, group.dtype), rows=group.view.rows)
         connection = self.backend.connect(group.dtype.name, lambda: self._check_same_on_all_ranks(group))
@@ -161,7 +163,11 @@ class ExchangeScheduler:
         """Exchange a group. If ``non_blocking``, return while its messages are in flight; ``wait`` completes it."""
         self.connect(group)
         self.wait()
-        if not group.always_served and not non_blocking and any(other.always_served for other in self.groups):
+        if (
+            not group.always_served
+            and not non_blocking
+            and any(served_group.always_served for served_group in self.groups)
+        ):
             self.serve_until_idle()
         self._requested_count += 1
         if self.connection and self.connection.plan.changing and group.counted:
@@ -189,72 +195,80 @@ class ExchangeScheduler:
             self._record()
 
     def serve_until_idle(self, final: bool = False) -> None:
-        """Serve the exchanges of other ranks until all ranks are idle; if ``final``, until all loops have ended."""
+        """Serve other ranks' exchanges until all ranks are idle or, if ``is_final``, until all loops have ended."""
         self.wait()
-        self._record(always=final)
+        self._record(force=final)
         if not self._handshake:
             return
         for group in self.groups:
             group.refresh()
         limit = max(SERVED_PER_OWN * self._requested_count, MIN_SERVED)
         for _ in range(limit):
-            requested = self._run_turn(None, pausing=not final)
-            self._record(always=final)
+            requested_keys = self._run_turn(None, is_pausing=not final)
+            self._record(force=final)
             if not final:
-                requested.discard(PAUSE)
-            if not requested:
+                requested_keys.discard(PAUSE)
+            if not requested_keys:
                 return
         warn([f"rank {self.backend.rank} has served {limit:,} exchanges of other ranks, and waits for them no longer."])
 
-    def _run_turn(self, group: SharedTensors | None, serves_others: bool = True, pausing: bool = False) -> set[int]:
+    def _run_turn(self, group: SharedTensors | None, serves_others: bool = True, is_pausing: bool = False) -> set[int]:
         """Run one turn as a round of the transport, and return the keys that ranks are known to have requested."""
         handshake = self._handshake
-        requested: set[int] = set()
-        with np.errstate(over="ignore", invalid="ignore"):  # malicious messages may hold anything
+        requested_keys: set[int] = set()
+        with np.errstate(over="ignore", invalid="ignore"):  # Malicious messages may hold any values.
             if handshake:
-                handshake.wire.play(lambda: requested.update(self._take_turn(handshake, group, serves_others, pausing)))
+                handshake.wire.play(
+                    lambda: requested_keys.update(self._take_turn(handshake, group, serves_others, is_pausing))
+                )
             else:
                 assert group is not None
                 self._count(group, group.exchange(None))
-        return requested
+        return requested_keys
 
     def _take_turn(
-        self, handshake: Handshake, group: SharedTensors | None, serves_others: bool, pausing: bool
+        self, handshake: Handshake, group: SharedTensors | None, serves_others: bool, is_pausing: bool
     ) -> set[int]:
-        """Exchange ``group``, which is None on an idle rank, and serve what the neighbours request."""
+        """Exchange ``group`` (None on an idle rank), serve the neighbours' requests, and return the requested keys."""
         candidates = self.groups[-(MAX_KEYS - 2) :] if serves_others else []
-        served = {other.key: other for other in candidates if other.key and (other.always_served or group is None)}
+        groups_by_key = {
+            candidate.key: candidate
+            for candidate in candidates
+            if candidate.key and (candidate.always_served or group is None)
+        }
         if group:
-            served[group.key] = group
-            own = Header(group.key, tuple(served), group.weight)
+            groups_by_key[group.key] = group
+            own_header = Header(group.key, tuple(groups_by_key), group.weight)
         else:
-            own = Header(0, tuple(served), max((other.weight for other in served.values()), default=0.0))
-        if group and len(served) == 1:  # the channel does the handshake, so that it can send chunks eagerly
-            edges = ActiveEdges(handshake, own)
+            own_header = Header(
+                0, tuple(groups_by_key), max((candidate.weight for candidate in groups_by_key.values()), default=0.0)
+            )
+        if group and len(groups_by_key) == 1:  # The channel does the handshake, so that it can send chunks eagerly.
+            edges = ActiveEdges(handshake, own_header)
             self._count(group, group.exchange(edges))
             self._check_neighbours(group, edges)
             return {group.key}
-        headers = handshake.swap_headers(own)
-        partners, requested = handshake.negotiate(own, headers, pausing)
-        for key in sorted({*partners, own.key} - {0}):
-            edges = ActiveEdges(handshake, own)
+        headers = handshake.swap_headers(own_header)
+        partners, requested_keys = handshake.negotiate(own_header, headers, is_pausing)
+        for key in sorted({*partners, own_header.key} - {0}):
+            edges = ActiveEdges(handshake, own_header)
             edges.set_result(headers, partners.get(key, ()))
-            if key == own.key:
-                self._check_neighbours(served[key], edges)
-                channel = served[key].exchange(edges)
+            if key == own_header.key:
+                self._check_neighbours(groups_by_key[key], edges)
+                channel = groups_by_key[key].exchange(edges)
             else:
-                channel = served[key].serve(edges)
-            self._count(served[key], channel)
-        return requested
+                channel = groups_by_key[key].serve(edges)
+            self._count(groups_by_key[key], channel)
+        return requested_keys
 
     def _count(self, group: SharedTensors, channel: TensorChannel | None) -> None:
         if group.counted:
             self.exchange_count += 1
             self.last_statistics = channel.statistics if channel else None
 
-    def _record(self, always: bool = False) -> None:
-        """Write the last exchange to the log, once, if the loop has logged new metrics."""
-        is_due = (always or self.loop.has_new_metrics) and self._count_when_recorded < self.exchange_count
+    def _record(self, force: bool = False) -> None:
+        """Write the last exchange to the log, at most once, if the loop has logged new metrics or ``force`` is set."""
+        is_due = (force or self.loop.has_new_metrics) and self._count_when_recorded < self.exchange_count
         if is_due and self.connection and self.last_statistics:
             self._count_when_recorded = self.exchange_count
             round = self.exchange_count - self._count_when_connected
@@ -264,44 +278,53 @@ class ExchangeScheduler:
         """Warn of neighbours that do not have this group; raise ConfigError if most of them have another one."""
         if len(edges.ranks) == len(edges.headers):
             return
-        absent = [rank for rank in edges.headers if rank not in edges.ranks]
-        conflicting = [rank for rank in absent if edges.headers[rank].key or group.essential]
+        absent_ranks = [rank for rank in edges.headers if rank not in edges.ranks]
+        conflicting_ranks = [rank for rank in absent_ranks if edges.headers[rank].key or group.essential]
         rank = self.backend.rank
-        tensors = f"{len(group.signature)} tensors with {group.view.dim} numbers"
+        description = f"{len(group.signature)} tensors with {group.view.dim} numbers"
         advice = "Add, unfreeze and average the same layers on all ranks, at the same point of the loop."
-        if 2 * len(conflicting) > len(edges.headers):
+        if 2 * len(conflicting_ranks) > len(edges.headers):
             raise ConfigError(
-                f"rank {rank} shares {tensors} after {self.exchange_count} averages, and rank {conflicting[0]} "
-                f"something else. {advice}"
+                f"rank {rank} shares {description} after {self.exchange_count} averages, "
+                f"and rank {conflicting_ranks[0]} something else. {advice}"
             )
-        for other in sorted(set(absent) - self._warned_ranks):
-            self._warned_ranks.add(other)
-            warn([f"rank {rank} averages its {tensors} without rank {other}, which does not share them. {advice}"])
+        for neighbour in sorted(set(absent_ranks) - self._warned_ranks):
+            self._warned_ranks.add(neighbour)
+            warn(
+                [
+                    f"rank {rank} averages its {description} without rank {neighbour}, "
+                    f"which does not share them. {advice}"
+                ]
+            )
 
     def _check_same_on_all_ranks(self, group: SharedTensors) -> None:
-        """Raise ConfigError unless all ranks have the group of rank 0. Collective."""
+        """Raise ConfigError unless all ranks have the same group as rank 0. All ranks call this.
+
+        It also notes how far this rank's checkpoint lags, and drops the saved state of the links if the ranks resume
+        from different exchanges.
+        """
         keys, counts = zip(*self.backend.allgather([group.key, self.exchange_count]), strict=True)
         self._rounds_behind = max(counts) - self.exchange_count
-        if len(set(counts)) > 1:  # the compressor's copies at the two ends of an edge would differ
+        if len(set(counts)) > 1:  # The compressor's copies at the two ends of an edge would differ.
             self.saved_channels = {
-                key: {name: value for name, value in saved.items() if not name.startswith("channel")}
-                for key, saved in self.saved_channels.items()
+                key: {name: value for name, value in saved_state.items() if not name.startswith("channel")}
+                for key, saved_state in self.saved_channels.items()
             }
-        differing = [rank for rank, key in enumerate(keys) if key != keys[0]]
-        if not differing:
+        differing_ranks = [rank for rank, key in enumerate(keys) if key != keys[0]]
+        if not differing_ranks:
             return
-        other = 0 if self.backend.rank in differing else differing[0]
+        other_rank = 0 if self.backend.rank in differing_ranks else differing_ranks[0]
         own_hashes = [hash_key(entry) for entry in group.signature]
         other_hashes: set[int] = set()
-        longest = max(length for (length,) in self.backend.allgather([len(own_hashes)]))
-        for offset in range(0, longest, 256):
-            other_hashes.update(self.backend.allgather(own_hashes[offset : offset + 256])[other])
+        max_tensor_count = max(length for (length,) in self.backend.allgather([len(own_hashes)]))
+        for offset in range(0, max_tensor_count, 256):
+            other_hashes.update(self.backend.allgather(own_hashes[offset : offset + 256])[other_rank])
         difference = "other tensors, another precision or another method"
         for name, shape in group.signature:
             if hash_key((name, shape)) not in other_hashes:
                 difference = f"no tensor {name!r} of shape {shape}" if name else f"no tensor of shape {shape}"
                 break
         raise ConfigError(
-            f"rank {other} shares {difference}, unlike rank {self.backend.rank}. Give all ranks the same names and "
-            f"shapes, or name the layers that differ in private=."
+            f"rank {other_rank} shares {difference}, unlike rank {self.backend.rank}. Give all ranks the same names "
+            f"and shapes, or name the layers that differ in private=."
         )

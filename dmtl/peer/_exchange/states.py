@@ -19,30 +19,34 @@ def flatten_state(state: NodeState) -> dict[str, Any]:
     return {name: array.copy() for name, array in flatten(checkpoint(state)).items()}
 
 
-def restore_state(start: NodeState, saved: Mapping[str, Any]) -> NodeState:
-    """Return the initial state ``start`` with the values of a ``flatten_state``; raise ResultsError for a misfit."""
-    if "trust" not in saved:
+def restore_state(start: NodeState, saved_arrays: Mapping[str, Any]) -> NodeState:
+    """Return the state ``start`` with the arrays from ``flatten_state``; raise ResultsError if they do not fit."""
+    if "trust" not in saved_arrays:
         return start
     template = checkpoint(start)
-    arrays = flatten(template) | dict(saved, round=np.array(0))
-    _, trust, model, memory, attack, received, channel = unflatten(template, arrays)
+    arrays = flatten(template) | dict(saved_arrays, round=np.array(0))
+    _, trust, model, memory, attack, saved_inbox, channel = unflatten(template, arrays)
     inbox = start.inbox
-    if received:
-        inbox = inbox_of(received[0].reshape(-1, *inbox.messages.shape[1:]), received[1])
+    if saved_inbox:
+        inbox = inbox_of(saved_inbox[0].reshape(-1, *inbox.messages.shape[1:]), saved_inbox[1])
     return NodeState(start.view._replace(trust=trust), model, memory, attack, inbox, None, channel)
 
 
-def is_of_earlier_auto(network: Mapping[str, Any]) -> bool:
-    """Return whether the state of a peer goes back to release 0.4.0 or earlier, which did not write this key."""
-    return bool(network.get("earlier_auto", "lanes" in network))
+def is_of_earlier_auto(peer_state: Mapping[str, Any]) -> bool:
+    """Return whether a peer's saved state is of a run begun in release 0.4.0 or earlier, when 'auto' was another
+    method.
+
+    Those releases did not write the key ``earlier_auto``.
+    """
+    return bool(peer_state.get("earlier_auto", "lanes" in peer_state))
 
 
-def copy_to_numpy(saved: Any) -> Any:
+def copy_to_numpy(state: Any) -> Any:
     """Return a copy of nested lists and dictionaries in which all arrays and tensors are NumPy arrays."""
-    if isinstance(saved, Mapping):
-        return {key: copy_to_numpy(value) for key, value in saved.items()}
-    if isinstance(saved, list | tuple):
-        return [copy_to_numpy(value) for value in saved]
-    if hasattr(saved, "detach"):
-        return saved.detach().cpu().numpy().copy()
-    return np.array(saved) if isinstance(saved, np.ndarray | np.generic) else saved
+    if isinstance(state, Mapping):
+        return {key: copy_to_numpy(value) for key, value in state.items()}
+    if isinstance(state, list | tuple):
+        return [copy_to_numpy(value) for value in state]
+    if hasattr(state, "detach"):
+        return state.detach().cpu().numpy().copy()
+    return np.array(state) if isinstance(state, np.ndarray | np.generic) else state

@@ -1,4 +1,4 @@
-"""Mixing weights for sites that state how much they count."""
+"""Mixing weights that reflect the site weights which the ranks state, such as their numbers of rows."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from dmtl.core.types import View
 __all__ = ["LIMIT", "check_weight", "reweight"]
 
 LIMIT = 3.0
-"""default limit with the plain average; with a screen it is 1"""
+"""The default of ``weight_limit`` with the plain average. With a screen the default is 1."""
 
 
 def check_weight(weight: float | None) -> float:
-    """Return a weight as a number, 0 for none; raise ConfigError for one that is not above 0."""
+    """Return a site weight as a float, or 0 for None; raise ConfigError unless it is finite and positive."""
     if weight is None:
         return 0.0
     if not hasattr(weight, "__float__") or not 0 < float(weight) < inf:
@@ -25,18 +25,19 @@ def check_weight(weight: float | None) -> float:
     return float(weight)
 
 
-def reweight(view: View, own: float, claims: Sequence[float], limit: float) -> View:
-    """Return a view whose mixing weights are in proportion to what this rank and its sources claim; 0: no claim.
+def reweight(view: View, own_weight: float, source_weights: Sequence[float], limit: float) -> View:
+    """Return a view whose mixing weights are scaled by the site weights of this rank and of its sources.
 
-    No neighbour counts for more than ``limit`` times the own weight or the median of all claims, whichever is larger.
-    So a minority of liars cannot raise that bound above honest claims. A rank without a claim has the median.
+    No neighbour counts for more than ``limit`` times the larger of this rank's weight and the median of all stated
+    weights. So a dishonest minority cannot raise that bound beyond what honest weights give. A weight of 0 means that
+    the rank has stated none, and is replaced by the median.
     """
-    stated = np.array([own, *claims])
-    median = np.sort(stated[stated > 0])[(np.count_nonzero(stated) - 1) // 2]
-    stated[stated == 0] = median
-    capped = np.minimum(stated, limit * max(float(stated[0]), float(median)))
-    if (capped == capped[0]).all():
+    site_weights = np.array([own_weight, *source_weights])
+    median = np.sort(site_weights[site_weights > 0])[(np.count_nonzero(site_weights) - 1) // 2]
+    site_weights[site_weights == 0] = median
+    factors = np.minimum(site_weights, limit * max(float(site_weights[0]), float(median)))
+    if (factors == factors[0]).all():
         return view
-    capped /= capped.max()
-    capped /= max(capped @ view.weights, 1e-30)
-    return view._replace(weights=(capped * view.weights).astype(view.weights.dtype))
+    factors /= factors.max()
+    factors /= max(factors @ view.weights, 1e-30)
+    return view._replace(weights=(factors * view.weights).astype(view.weights.dtype))

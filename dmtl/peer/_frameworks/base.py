@@ -1,4 +1,4 @@
-"""What the callbacks of all frameworks have in common."""
+"""The base class and the helpers that the callbacks of all training frameworks share."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ __all__ = ["SiteCallback", "is_same_folder", "is_same_path"]
 
 
 class SiteCallback:
-    """Connects a framework's optimisers to a peer, and saves and restores the state of the network."""
+    """A callback that connects a framework's optimisers to a peer, and saves and restores the state of the network."""
 
     def __init__(self, peer: Peer, **settings: Any) -> None:
         if not isinstance(peer, Peer):
@@ -29,13 +29,13 @@ class SiteCallback:
         self._settings = settings
         self._optimizers: list[Any] = []
 
-    def _attach(self, model: Any, optimizers: Sequence[Any], step: int, saved: Mapping[str, Any] | None) -> None:
-        """Make the optimisers exchange; if the framework resumes after ``step`` steps, load the ``saved`` state."""
+    def _attach(self, model: Any, optimizers: Sequence[Any], step: int, saved_state: Mapping[str, Any] | None) -> None:
+        """Register the optimisers with the peer, and load ``saved_state`` if the framework resumes (``step`` > 0)."""
         peer = self._peer
         refuse_ddp(peer.size)
-        if saved and (ranks := saved["ranks"]) != peer.size:
+        if saved_state and (ranks := saved_state["ranks"]) != peer.size:
             raise ResultsError(f"the checkpoint is of {ranks} ranks, not of {peer.size}. Start {ranks}.")
-        progress = allgather_values(peer, [step, saved["network"]["averages"] if saved else 0])
+        progress = allgather_values(peer, [step, saved_state["network"]["averages"] if saved_state else 0])
         steps, averages = zip(*progress, strict=True)
         if any(steps) and not all(steps):
             raise ResultsError(
@@ -45,50 +45,59 @@ class SiteCallback:
         if len(set(averages)) > 1 and peer.rank == 0:
             text = f"the ranks resume from steps {min(steps)} to {max(steps)}"
             warn([f"{text}, so the result will differ from that of an uninterrupted run."])
-        if step and not saved:
+        if step and not saved_state:
             warn([f"the checkpoint of step {step} has no state of dmtl: the method begins anew from its model."])
         self._optimizers = [peer.optimizer(optimizer, model=model, **self._settings) for optimizer in optimizers]
         if step:
-            peer.load_state_dict(saved["network"] if saved else {"averages": 0})
+            peer.load_state_dict(saved_state["network"] if saved_state else {"averages": 0})
             choose_log_folder(peer, max(averages))
         # The framework has loaded the optimisers' states before the hooks of the method were registered.
-        for optimizer, method_state in zip(self._optimizers, saved["methods"] if saved else (), strict=False):
+        for optimizer, method_state in zip(
+            self._optimizers, saved_state["methods"] if saved_state else (), strict=False
+        ):
             if method_state is not None:
                 optimizer.load_state_dict(optimizer.state_dict() | {KEY: method_state})
 
     def _collect_state(self) -> dict[str, Any]:
-        methods = [optimizer.state_dict().get(KEY) for optimizer in self._optimizers]
-        return {"network": self._peer.state_dict(), "methods": methods, "ranks": self._peer.size}
+        """Return the state for a checkpoint: that of the peer, that of each optimiser's method, and the rank count."""
+        method_states = [optimizer.state_dict().get(KEY) for optimizer in self._optimizers]
+        return {"network": self._peer.state_dict(), "methods": method_states, "ranks": self._peer.size}
 
     def _check_unused(self) -> None:
+        """Raise ConfigError if this callback has been used for a training already."""
         if self._optimizers:
             raise ConfigError("this callback has trained already, and its peer has left. Join again for a new one.")
 
 
 def is_same_path(peer: Peer, folder: Any) -> bool:
-    """Return whether any two ranks give the same path, on whatever hosts. Collective; ``folder`` may be None."""
+    """Return whether any two ranks give the same path, even on different hosts.
+
+    All ranks call this; ``folder`` may be None.
+    """
     paths = [path for path in allgather_values(peer, folder and os.path.abspath(folder)) if path]
     return len(set(paths)) < len(paths)
 
 
 def is_same_folder(peer: Peer, folder: Any) -> bool:
-    """Return whether any two ranks would write into the same folder. Collective; ``folder`` may be None.
+    """Return whether any two ranks would write into the same folder. All ranks call this; ``folder`` may be None.
 
-    Paths cannot tell: one path is two folders on two hosts, unless they mount one file system. So each rank creates a
-    file in its folder, and looks for those of the others.
+    Comparing paths is not enough: one path is two folders on two hosts, unless they mount one file system. So each rank
+    creates a file in its folder, and looks for those of the others.
     """
     is_remote = "://" in str(folder)
     urls = [url for url in allgather_values(peer, str(folder) if is_remote else None) if url]
-    local = Path(folder) if folder and not is_remote and peer.size > 1 else None
+    local_folder = Path(folder) if folder and not is_remote and peer.size > 1 else None
     token = secrets.randbits(48)
-    if local:
-        with writing(local):
-            local.mkdir(parents=True, exist_ok=True)
-            (local / f".dmtl-{token}").touch()
+    if local_folder:
+        with writing(local_folder):
+            local_folder.mkdir(parents=True, exist_ok=True)
+            (local_folder / f".dmtl-{token}").touch()
     try:
-        others = [other for (other,) in peer.gather([token]) if other != token]
-        sees_other = local is not None and any((local / f".dmtl-{other}").exists() for other in others)
-        return any(seen for (seen,) in peer.gather([int(sees_other)])) or len(set(urls)) < len(urls)
+        other_tokens = [other_token for (other_token,) in peer.gather([token]) if other_token != token]
+        has_foreign_marker = local_folder is not None and any(
+            (local_folder / f".dmtl-{other_token}").exists() for other_token in other_tokens
+        )
+        return any(flag for (flag,) in peer.gather([int(has_foreign_marker)])) or len(set(urls)) < len(urls)
     finally:
-        if local:
-            (local / f".dmtl-{token}").unlink(missing_ok=True)
+        if local_folder:
+            (local_folder / f".dmtl-{token}").unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""The events of ``transformers.TrainerCallback``.
+"""The event handlers of the callback for ``transformers.Trainer``.
 
 Theory of operation
 -------------------
@@ -32,13 +32,13 @@ from dmtl.runtime.observers import warn
 __all__ = ["FILE", "TransformersEvents"]
 
 FILE = "dmtl.zip"
-"""the state of the network in a checkpoint of transformers"""
+"""The name of the file that holds the state of the network in a checkpoint of transformers."""
 _TRAINER_STATE = "trainer_state.json"
-"""the last file that a Trainer writes into a checkpoint"""
+"""The name of the last file that a Trainer writes into a checkpoint."""
 
 
 class TransformersEvents(SiteCallback):
-    """Makes a ``transformers.Trainer`` one site of the network."""
+    """Event handlers that make a ``transformers.Trainer`` one site of the network."""
 
     _folder: Path | None = None
     _saved_step = -1
@@ -48,7 +48,8 @@ class TransformersEvents(SiteCallback):
     def last_checkpoint(self) -> str | None:
         """Return this rank's folder of the newest checkpoint that is complete on all ranks; None if there is none.
 
-        If the ranks have no step in common, it is this rank's newest one. All ranks call it, once the Trainer exists.
+        If the ranks have no step in common, the result is this rank's newest checkpoint. All ranks call this method,
+        once the Trainer exists.
         """
         if self._folder is None:
             raise ConfigError("last_checkpoint needs the output_dir. Call it after Trainer(callbacks=[callback]).")
@@ -56,18 +57,18 @@ class TransformersEvents(SiteCallback):
         own_steps = sorted(int(match[1]) for match in matches if match and _is_complete(self._folder / match[0]))[-100:]
         all_steps = allgather_values(self._peer, own_steps)
         if not all(all_steps):
-            if len(longest := max(all_steps, key=len)) > 1:
+            if len(longest_steps := max(all_steps, key=len)) > 1:
                 raise ResultsError(
-                    f"rank {all_steps.index([])} has no checkpoint, and others have that of step {longest[-1]}. Bring "
-                    f"back its folder, or give another output_dir to start afresh."
+                    f"rank {all_steps.index([])} has no checkpoint, and others have that of step {longest_steps[-1]}. "
+                    f"Bring back its folder, or give another output_dir to start afresh."
                 )
             if any(all_steps) and self._peer.rank == 0:
                 warn([f"{self._folder} starts afresh: the last start ended before all ranks had saved once."])
             return None
         # A site with fewer batches has finished before the others saved; they need not go back to its last step.
-        newest = max(all_steps, key=max)[-2:]
-        target = max(newest, key=lambda step: (sum(step in steps for steps in all_steps), step))
-        own_step = max((step for step in own_steps if step <= target), default=own_steps[0])
+        latest_steps = max(all_steps, key=max)[-2:]
+        target_step = max(latest_steps, key=lambda step: (sum(step in steps for steps in all_steps), step))
+        own_step = max((step for step in own_steps if step <= target_step), default=own_steps[0])
         return str(self._folder / f"checkpoint-{own_step}")
 
     def on_init_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
@@ -82,21 +83,21 @@ class TransformersEvents(SiteCallback):
         """Attach the optimiser, and load the state of the network if the Trainer resumes."""
         self._saved_step = -1
         if self._is_training and unwrap_optimizer(optimizer) is unwrap_optimizer(self._optimizers[0]):
-            return  # auto_find_batch_size begins again with smaller batches, on this rank alone
+            return  # auto_find_batch_size restarts with smaller batches, on this rank alone.
         self._check_unused()
-        if self._folder is None:  # Trainer.add_callback
+        if self._folder is None:  # The callback came through Trainer.add_callback.
             self.on_init_end(args, state, control)
         folders = [Path(state.stateful_callbacks[KEY])] if KEY in state.stateful_callbacks else []
         folders.append(self._checkpoint_folder(state))
         file = next((folder / FILE for folder in folders if (folder / FILE).is_file()), None)
-        saved = archive.read(file) if file and state.global_step else None
-        self._attach(model, [optimizer], state.global_step, saved)
+        saved_state = archive.read(file) if file and state.global_step else None
+        self._attach(model, [optimizer], state.global_step, saved_state)
         self._is_training = True
         self._resumed_step = state.global_step
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         """Complete the exchanges before the Trainer evaluates for the last time or saves."""
-        # No event says from where a Trainer resumes, so each checkpoint names itself.
+        # No event reports the folder from which a Trainer resumes, so each checkpoint stores its own path.
         state.stateful_callbacks[KEY] = str(self._checkpoint_folder(state).absolute())
         if control.should_training_stop and _selects_best(args):
             end_training(self._peer)
@@ -105,7 +106,7 @@ class TransformersEvents(SiteCallback):
         if control.should_save:
             if args.save_strategy != "best" and self._saved_step != state.global_step:
                 self._peer.settle()
-            self.on_save(args, state, control)  # before the Trainer deletes older checkpoints
+            self.on_save(args, state, control)  # Save before the Trainer deletes older checkpoints.
 
     on_epoch_end = on_step_end
 
@@ -113,7 +114,7 @@ class TransformersEvents(SiteCallback):
         """Add the state of the network to the checkpoint, and flush it to the disk."""
         folder = self._checkpoint_folder(state)
         if self._saved_step != state.global_step:
-            if control.should_save:  # the files of an earlier start are about to be replaced
+            if control.should_save:  # The files of an earlier launch are about to be replaced.
                 (folder / _TRAINER_STATE).unlink(missing_ok=True)
             archive.write(folder / FILE, self._collect_state())
             self._saved_step = state.global_step
@@ -137,8 +138,8 @@ class TransformersEvents(SiteCallback):
         self._peer.close()
 
     def _replace_weights(self, model: Any, folder: Path) -> None:
-        """Write the final model into a checkpoint, as the Trainer does; a crash meanwhile leaves it incomplete."""
-        hidden_state = (folder / _TRAINER_STATE).replace(folder / f".{_TRAINER_STATE}")
+        """Write the final model into a checkpoint, as the Trainer does. Until then, the checkpoint is incomplete."""
+        hidden_file = (folder / _TRAINER_STATE).replace(folder / f".{_TRAINER_STATE}")
         sync_path(folder)
         if hasattr(model, "save_pretrained"):
             model.save_pretrained(folder)
@@ -152,7 +153,7 @@ class TransformersEvents(SiteCallback):
             torch.save(model.state_dict(), folder / "pytorch_model.bin")
         archive.write(folder / FILE, self._collect_state())
         _sync_folder(folder)
-        hidden_state.replace(folder / _TRAINER_STATE)
+        hidden_file.replace(folder / _TRAINER_STATE)
         sync_path(folder)
 
     def _checkpoint_folder(self, state: Any) -> Path:
@@ -161,12 +162,14 @@ class TransformersEvents(SiteCallback):
 
 
 def _selects_best(args: Any) -> bool:
+    """Return whether the training arguments make the Trainer select its best checkpoint by a metric."""
     return bool(args.load_best_model_at_end or args.save_strategy == "best")
 
 
 def _is_metric(name: str, value: Any) -> bool:
-    is_wanted = name == "loss" or (name.startswith("eval_") and not name.endswith(("_runtime", "_per_second")))
-    return is_wanted and isinstance(value, Real)
+    """Return whether an entry of the Trainer's log is the loss or an evaluation metric other than a timing."""
+    has_metric_name = name == "loss" or (name.startswith("eval_") and not name.endswith(("_runtime", "_per_second")))
+    return has_metric_name and isinstance(value, Real)
 
 
 def _is_complete(folder: Path) -> bool:
@@ -179,5 +182,6 @@ def _is_complete(folder: Path) -> bool:
 
 
 def _sync_folder(folder: Path) -> None:
+    """Flush a folder and its entries to the disk."""
     for path in (*folder.iterdir(), folder):
         sync_path(path)

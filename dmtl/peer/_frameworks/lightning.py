@@ -1,4 +1,4 @@
-"""The events of Lightning's ``Callback``."""
+"""The event handlers of the callback for Lightning's ``Trainer``."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = ["LightningEvents"]
 
 
 class LightningEvents(SiteCallback):
-    """Makes a Lightning ``Trainer`` one site of the network."""
+    """Event handlers that make a Lightning ``Trainer`` one site of the network."""
 
     _saved: Mapping[str, Any] | None = None
     _resumed_step = 0
@@ -32,8 +32,8 @@ class LightningEvents(SiteCallback):
         logger = trainer.logger
         is_default = type(logger).__name__ in ("CSVLogger", "TensorBoardLogger") and logger.name == "lightning_logs"
         if is_same_path(self._peer, logger.save_dir if is_default else None) and is_default:
-            own_logger = type(logger)(os.path.join(logger.save_dir, f"rank-{self._peer.rank:04d}"))
-            trainer.loggers = [own_logger, *trainer.loggers[1:]]
+            rank_logger = type(logger)(os.path.join(logger.save_dir, f"rank-{self._peer.rank:04d}"))
+            trainer.loggers = [rank_logger, *trainer.loggers[1:]]
 
     def on_train_start(self, trainer: Any, module: Any) -> None:
         """Attach the optimisers, and load the state of the network if the Trainer resumes."""
@@ -64,7 +64,7 @@ class LightningEvents(SiteCallback):
         self._peer.close()
 
     def on_fit_end(self, trainer: Any, module: Any) -> None:
-        """Serve the other ranks if this one has resumed after its last epoch: Lightning then skips the events above."""
+        """Serve the other ranks if this rank has resumed after its last epoch, when Lightning skips training events."""
         if not self._optimizers:
             self.on_train_start(trainer, module)
             self.on_train_end(trainer, module)
@@ -74,7 +74,7 @@ class LightningEvents(SiteCallback):
         if self._optimizers:
             import torch
 
-            # As bytes in a tensor, because Lightning may read its checkpoints with weights_only.
+            # The state is stored as bytes in a tensor, because Lightning may read its checkpoints with weights_only.
             checkpoint[KEY] = torch.frombuffer(bytearray(archive.to_bytes(self._collect_state())), dtype=torch.uint8)
 
     def on_load_checkpoint(self, trainer: Any, module: Any, checkpoint: dict[str, Any]) -> None:
@@ -91,7 +91,7 @@ class LightningEvents(SiteCallback):
             return set()
         paths = {checkpointer.last_model_path}
         if checkpointer.monitor is None:
-            paths.add(checkpointer.best_model_path)  # without a metric, Lightning calls the newest file the best
+            paths.add(checkpointer.best_model_path)  # Without a metric, Lightning's best file is the newest.
         paths = {path for path in paths if path and not os.path.islink(path)}
         if checkpointer._last_global_step_saved == trainer.global_step:
             return paths

@@ -1,4 +1,4 @@
-"""Named tensors of any library as one flat vector, which is read and written in chunks, in their own memory."""
+"""A view of named tensors of any library as one flat vector, which is read and written in place, chunk by chunk."""
 
 from __future__ import annotations
 
@@ -30,29 +30,29 @@ _FLOAT64 = np.dtype(np.float64)
 _TILE = 2**16
 
 Signature = tuple[tuple[str, tuple[int, ...]], ...]
-"""name and shape of each tensor, in the order of the vector"""
+"""The name and the shape of each tensor, in the order of the flat vector."""
 
 
 class FlatTensors:
-    """A flat view of named tensors. It is a snapshot of which tensors there are, so each use creates a new one."""
+    """A view of named tensors as one flat vector. Its list of tensors is fixed, so each use creates a new view."""
 
     __slots__ = ("_ends", "_source", "_staged", "dtype", "half_precision", "signature", "size", "tensors")
 
-    def __init__(self, named: Mapping[str, Any], source: Any = None, ordered: bool = False) -> None:
+    def __init__(self, named_tensors: Mapping[str, Any], source: Any = None, ordered: bool = False) -> None:
         """``source`` is the user's object that holds the tensors. They are sorted by name, unless ``ordered``."""
-        names = list(named) if ordered else sorted(named)
-        self.tensors = [named[name] for name in names]
-        self.signature: Signature = tuple([(name, tuple(named[name].shape)) for name in names])
+        names = list(named_tensors) if ordered else sorted(named_tensors)
+        self.tensors = [named_tensors[name] for name in names]
+        self.signature: Signature = tuple([(name, tuple(named_tensors[name].shape)) for name in names])
         self._ends = list(accumulate([prod(shape) for _, shape in self.signature]))
         self.size = self._ends[-1] if names else 0
-        """length d of the vector"""
+        """The length d of the vector."""
         dtype_names = {_dtype_name(_to_local(tensor).dtype) for tensor in self.tensors}
         self.dtype: np.dtype[Any] = _FLOAT64 if "float64" in dtype_names else _FLOAT32
         self.half_precision = dtype_names.pop() if dtype_names in ({"bfloat16"}, {"float16"}) else ""
-        """the 16-bit format that all tensors have; empty if there is none"""
+        """The name of the 16-bit format that all tensors have, or an empty string if there is none."""
         self._source = source
         self._staged: dict[int, Any] = {}
-        """index -> flat copy of a tensor that is not contiguous or is immutable"""
+        """Flat copies of the tensors that are not contiguous or are immutable, by the tensor's index."""
 
     def to_vector(self) -> Vec:
         """Return a copy (d,) of all tensors."""
@@ -65,46 +65,50 @@ class FlatTensors:
         return float(np.sqrt(sum(chunk.dot(chunk) for chunk in chunks)))
 
     def read(self, chunk: Vec, offset: int = 0) -> Vec:
-        """Fill ``chunk`` with the numbers from ``offset`` on, and return it."""
-        for index, inside, part in self._iterate_spans(chunk, offset):
-            flat = self._get_flat(index, for_writing=False)[inside]
-            if isinstance(flat, np.ndarray):
-                part[...] = flat
+        """Fill ``chunk`` with the vector's entries from ``offset`` on, and return the chunk."""
+        for index, tensor_slice, chunk_part in self._iterate_spans(chunk, offset):
+            flat_tensor = self._get_flat(index, for_writing=False)[tensor_slice]
+            if isinstance(flat_tensor, np.ndarray):
+                chunk_part[...] = flat_tensor
             else:
-                sys.modules["torch"].from_numpy(part).copy_(flat)
+                sys.modules["torch"].from_numpy(chunk_part).copy_(flat_tensor)
         return chunk
 
     def write(self, chunk: Vec, offset: int = 0) -> None:
-        """Set the numbers from ``offset`` on to ``chunk``. The chunks of one tensor must be written in order."""
-        for index, inside, part in self._iterate_spans(chunk, offset):
-            flat = self._get_flat(index, for_writing=True)
+        """Set the entries from ``offset`` on to ``chunk``. The chunks of one tensor must be written in order."""
+        for index, tensor_slice, chunk_part in self._iterate_spans(chunk, offset):
+            flat_tensor = self._get_flat(index, for_writing=True)
             tensor = _to_local(self.tensors[index])
-            if isinstance(flat, np.ndarray):
-                flat[inside] = part
+            if isinstance(flat_tensor, np.ndarray):
+                flat_tensor[tensor_slice] = chunk_part
             else:
-                flat[inside].copy_(sys.modules["torch"].from_numpy(np.require(part, requirements="W")))
-            if index in self._staged and inside.stop == len(flat) and _is_writable(tensor):
+                flat_tensor[tensor_slice].copy_(
+                    sys.modules["torch"].from_numpy(np.require(chunk_part, requirements="W"))
+                )
+            if index in self._staged and tensor_slice.stop == len(flat_tensor) and _is_writable(tensor):
                 destination = tensor if isinstance(tensor, np.ndarray) else tensor.detach()
                 destination[...] = self._staged.pop(index).reshape(tensor.shape)
 
     def get_buffer(self, offset: int, length: int) -> Vec | None:
-        """Return the memory of these numbers, if they are in one array that has the type of the vector."""
+        """Return a writable view of ``length`` entries, or None unless one array holds them in the vector's dtype."""
         index = bisect_right(self._ends, offset)
         if offset + length > self._ends[index]:
             return None
-        flat = self._get_flat(index, for_writing=True)
-        if index in self._staged or not isinstance(flat, np.ndarray) or flat.dtype != self.dtype:
+        flat_tensor = self._get_flat(index, for_writing=True)
+        if index in self._staged or not isinstance(flat_tensor, np.ndarray) or flat_tensor.dtype != self.dtype:
             return None
-        start = offset - self._ends[index] + len(flat)
-        return flat[start : start + length]
+        start = offset - self._ends[index] + len(flat_tensor)
+        return flat_tensor[start : start + length]
 
     def result(self) -> Any:
-        """Return the user's object; if it has immutable arrays, a new one with the written values."""
+        """Return the user's object or, if it has immutable arrays, a new object with the written values."""
         if not self._staged:
             return self._source
-        staged = ((self.tensors[index], copy) for index, copy in self._staged.items())
-        new = {id(old): copy.reshape(old.shape) for old, copy in staged if not _is_writable(old)}
-        return _replace_leaves(self._source, new) if new else self._source
+        tensors_and_copies = ((self.tensors[index], copy) for index, copy in self._staged.items())
+        replacements = {
+            id(tensor): copy.reshape(tensor.shape) for tensor, copy in tensors_and_copies if not _is_writable(tensor)
+        }
+        return _replace_leaves(self._source, replacements) if replacements else self._source
 
     def unflatten(self, vector: Vec) -> list[Any]:
         """Split a vector (d,) into PyTorch tensors with these shapes and devices; on the CPU they are views of it."""
@@ -125,7 +129,7 @@ class FlatTensors:
             position = end
 
     def _get_flat(self, index: int, for_writing: bool) -> Any:
-        """Return a tensor with one axis: its own memory, as an array of numpy where it can be one, or a copy."""
+        """Return a flattened tensor: a view of its memory where possible (as a NumPy array if it can be), or a copy."""
         tensor = _to_local(self.tensors[index])
         if index in self._staged:
             return self._staged[index]
@@ -145,7 +149,7 @@ def _is_writable(tensor: Any) -> bool:
 
 
 def _to_local(tensor: Any) -> Any:
-    """Return the plain tensor that has all numbers of this one; raise ConfigError if other processes have some."""
+    """Return the local tensor behind a distributed one; raise ConfigError if it is sharded over several processes."""
     if type(tensor).__name__ not in ("DTensor", "ShardedTensor", "FlatParameter"):
         return tensor
     if not hasattr(tensor, "device_mesh") or tensor.device_mesh.size() > 1:
@@ -155,7 +159,7 @@ def _to_local(tensor: Any) -> Any:
 
 @cache
 def _dtype_name(dtype: Any) -> str:
-    """Return the name of a type of numbers; raise ConfigError for tensors that cannot be averaged."""
+    """Return the name of a floating-point dtype; raise ConfigError for other dtypes, which cannot be averaged."""
     name = str(dtype).removeprefix("torch.")
     if not name.startswith(("float", "bfloat")):
         raise ConfigError(f"a model holds {dtype}. Average floating-point numbers.")
@@ -163,43 +167,45 @@ def _dtype_name(dtype: Any) -> str:
 
 
 def is_module(source: Any) -> bool:
-    """Return whether something is a module of PyTorch."""
+    """Return whether an object is a ``torch.nn.Module``, without importing PyTorch."""
     torch = sys.modules.get("torch")
     return torch is not None and isinstance(source, torch.nn.Module)
 
 
 def flatten_model(source: Any, rules: SharingRules = SharingRules(), buffers: bool = True) -> FlatTensors:  # noqa: B008  # immutable
-    """Return the shared tensors of a model; without ``buffers`` no running statistics.
+    """Return a flat view of a model's shared tensors, which include running statistics only if ``buffers`` is set.
 
-    Raises ConfigError for something else than a model, and for one that shares nothing.
+    Raises ConfigError if ``source`` is not a model, or has no shared tensors.
     """
     if is_module(source):
-        named = select_module_parameters(source, rules) | (select_buffers(source, rules) if buffers else {})
+        named_tensors = select_module_parameters(source, rules) | (select_buffers(source, rules) if buffers else {})
     else:
-        named = _select_arrays(dict(_iterate_leaves(source, "")), rules)
-    model = FlatTensors(named, source)
+        named_tensors = _select_arrays(dict(_iterate_leaves(source, "")), rules)
+    model = FlatTensors(named_tensors, source)
     if not model.size:
         raise ConfigError("there is nothing to average: the model has no shared parameters.")
     return model
 
 
-def _select_arrays(named: dict[str, Any], rules: SharingRules) -> dict[str, Any]:
-    """Return each array once, without private ones, and without frozen parameters if others are trainable."""
+def _select_arrays(named_tensors: dict[str, Any], rules: SharingRules) -> dict[str, Any]:
+    """Return the arrays to share, each once: not the private ones, nor frozen parameters if others are trainable."""
     try:
-        private = match_names(tuple(named), rules.private)
+        private_names = match_names(tuple(named_tensors), rules.private)
     except ConfigError:
         if rules.strict:
             raise
-        private = frozenset()
-    if len(named) == 1 and not private:
-        return named
-    has_trainable = any(getattr(leaf, "requires_grad", False) for leaf in named.values())
-    identities = {name: _identify(leaf) for name, leaf in named.items()}
-    private_identities = {identities[name] for name in private}
+        private_names = frozenset()
+    if len(named_tensors) == 1 and not private_names:
+        return named_tensors
+    has_trainable = any(getattr(leaf, "requires_grad", False) for leaf in named_tensors.values())
+    identities = {name: _identify(leaf) for name, leaf in named_tensors.items()}
+    private_identities = {identities[name] for name in private_names}
     unique_names = {
-        identities[name]: name for name in sorted(named, reverse=True) if identities[name] not in private_identities
+        identities[name]: name
+        for name in sorted(named_tensors, reverse=True)
+        if identities[name] not in private_identities
     }
-    leaves = ((name, named[name]) for name in unique_names.values())
+    leaves = ((name, named_tensors[name]) for name in unique_names.values())
     return {name: leaf for name, leaf in leaves if not (has_trainable and _is_frozen(leaf))}
 
 
@@ -208,9 +214,9 @@ def _is_frozen(leaf: Any) -> bool:
 
 
 def _identify(leaf: Any) -> Any:
-    """Return a value that is equal for tied tensors."""
-    plain = type(leaf).__name__ in ("Tensor", "Parameter")
-    return (leaf.data_ptr(), leaf.shape, leaf.stride()) if plain else id(leaf)
+    """Return a key that is equal for tied tensors, which share their memory."""
+    is_torch_tensor = type(leaf).__name__ in ("Tensor", "Parameter")
+    return (leaf.data_ptr(), leaf.shape, leaf.stride()) if is_torch_tensor else id(leaf)
 
 
 def _iterate_leaves(source: Any, name: str) -> Iterator[tuple[str, Any]]:
@@ -224,13 +230,20 @@ def _iterate_leaves(source: Any, name: str) -> Iterator[tuple[str, Any]]:
         raise ConfigError(f"a model holds {type(source).__name__}. Average {ALLOWED}.")
 
 
-def _replace_leaves(source: Any, new: Mapping[int, Any]) -> Any:
-    """Return lists and dictionaries with new arrays of the same library in place of the old ones, by their ids."""
+def _replace_leaves(source: Any, replacements: Mapping[int, Any]) -> Any:
+    """Return a copy of nested containers in which arrays are swapped for ``replacements``, which is keyed by ``id``.
+
+    Each new array is converted to the library of the array that it replaces.
+    """
     if isinstance(source, Mapping):
-        return {key: _replace_leaves(value, new) for key, value in source.items()}
+        return {key: _replace_leaves(value, replacements) for key, value in source.items()}
     if isinstance(source, list | tuple):
-        parts = [_replace_leaves(value, new) for value in source]
+        parts = [_replace_leaves(value, replacements) for value in source]
         return type(source)(*parts) if hasattr(source, "_fields") else type(source)(parts)
-    if id(source) not in new:
+    if id(source) not in replacements:
         return source
-    return new[id(source)] if isinstance(source, np.ndarray) else source.__array_namespace__().asarray(new[id(source)])
+    return (
+        replacements[id(source)]
+        if isinstance(source, np.ndarray)
+        else source.__array_namespace__().asarray(replacements[id(source)])
+    )

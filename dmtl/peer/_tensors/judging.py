@@ -1,4 +1,4 @@
-"""Losses of other ranks' models on a batch of the user's."""
+"""Evaluation of other ranks' models with the user's loss function, the "judge"."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = ["Judge"]
 
 
 class Judge:
-    """Gives the user's tensors the values of each model in turn, and calls the closure."""
+    """An evaluator that loads each candidate model into the user's tensors, and calls the user's loss closure."""
 
     def __init__(self, closure: Callable[[], Any], module: Any = None) -> None:
         """If ``module`` is a PyTorch module, it is in evaluation mode while the closure runs."""
@@ -35,8 +35,8 @@ class Judge:
         return self._rows
 
     def __call__(self, model: FlatTensors, candidates: Mat) -> Mat:
-        """Return the losses (m, rows) of ``candidates`` (m, d); ``model`` is afterwards as it was."""
-        original = model.to_vector()
+        """Return the losses (m, rows) of ``candidates`` (m, d), and restore the values of ``model`` afterwards."""
+        original_vector = model.to_vector()
         losses = []
         try:
             for candidate in candidates:
@@ -44,7 +44,7 @@ class Judge:
                 with self._evaluation_mode():
                     losses.append(self._compute_losses())
         finally:
-            model.write(original)
+            model.write(original_vector)
         return np.array(losses)
 
     def _compute_losses(self) -> Vec:

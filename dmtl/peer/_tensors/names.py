@@ -1,4 +1,4 @@
-"""Which tensors of a module or an optimiser are shared, and under which names."""
+"""Selection and naming of the tensors of a module or an optimiser that are shared between ranks."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ __all__ = [
 ]
 
 _WRAPPER_INFIX = re.compile(r"(?<![^.])(_orig_mod|_forward_module|_checkpoint_wrapped_module|base_layer)\.")
-"""what wrappers put into names at any depth"""
+"""Matches the components that wrappers, such as ``torch.compile``, insert into tensor names at any depth."""
 _WRAPPER_PREFIX = re.compile(r"^(module\.|base_model\.model\.)+")
-"""what wrappers put before all names"""
+"""Matches the prefixes that wrappers put before all tensor names."""
 _RUNNING = re.compile(r"(^|_)(running|moving|ema)(_|$)")
 _SHOWN = 12
 
 
 class _ByDefault(int):
-    """True, as a default that can be told from a value that the user has given."""
+    """The value True as a default, which can be distinguished from a True that the user has passed."""
 
     def __repr__(self) -> str:
         return "True"
@@ -44,15 +44,15 @@ class SharingRules(NamedTuple):
     """The user's choice of the tensors that are shared."""
 
     private: tuple[str, ...] = ()
-    """names or patterns of tensors that are not shared"""
+    """The names or patterns of the tensors that are not shared."""
     buffers: bool | tuple[str, ...] = True
-    """whether running statistics are shared; or names or patterns of further buffers to share with them"""
+    """Whether running statistics are shared, or the names or patterns of further buffers to share with them."""
     strict: bool = True
-    """whether it is an error if a pattern of ``private`` matches none of the arrays"""
+    """Whether it is an error if a pattern of ``private`` matches none of the arrays"""
 
 
 def match_names(names: tuple[str, ...], patterns: tuple[str, ...], setting: str = "private") -> frozenset[str]:
-    """Return the names at or below any pattern; raise ConfigError for a pattern that has none.
+    """Return the names that match a pattern or lie below a match; raise ConfigError for a pattern without matches.
 
     A pattern is matched from the root, with or without the names of wrappers; failing that, at any depth.
     """
@@ -65,14 +65,18 @@ def _match_names(names: tuple[str, ...], patterns: tuple[str, ...], setting: str
     matches = set[str]()
 
     def find_below(pattern: str) -> set[str]:
-        forms = ((name, f"{form}.") for name, short in zip(names, bare_names, strict=True) for form in (name, short))
+        forms = (
+            (name, f"{form}.") for name, bare_name in zip(names, bare_names, strict=True) for form in (name, bare_name)
+        )
         return {name for name, form in forms if form.startswith(f"{pattern}.") or fnmatchcase(form, f"{pattern}.*")}
 
     for pattern in patterns:
         if not (pattern_matches := find_below(pattern) or find_below(f"*.{pattern}")):
             layers = list(dict.fromkeys(name.rpartition(".")[0] or name for name in bare_names))
-            shown = layers if len(layers) <= _SHOWN else [*layers[: _SHOWN // 2], "...", *layers[-_SHOWN // 2 :]]
-            raise ConfigError(f"{setting}={pattern!r} is no layer of the model. It has: {', '.join(shown)}.")
+            listed_layers = (
+                layers if len(layers) <= _SHOWN else [*layers[: _SHOWN // 2], "...", *layers[-_SHOWN // 2 :]]
+            )
+            raise ConfigError(f"{setting}={pattern!r} is no layer of the model. It has: {', '.join(listed_layers)}.")
         matches |= pattern_matches
     return frozenset(matches)
 
@@ -80,30 +84,34 @@ def _match_names(names: tuple[str, ...], patterns: tuple[str, ...], setting: str
 @lru_cache(maxsize=16)
 def _strip_wrappers(names: tuple[str, ...]) -> tuple[str, ...]:
     """Return the names that the tensors would have without wrappers."""
-    bare = tuple([_WRAPPER_INFIX.sub("", name) for name in names])
-    return tuple([_WRAPPER_PREFIX.sub("", name) for name in bare]) if all(map(_WRAPPER_PREFIX.match, bare)) else bare
+    bare_names = tuple([_WRAPPER_INFIX.sub("", name) for name in names])
+    return (
+        tuple([_WRAPPER_PREFIX.sub("", name) for name in bare_names])
+        if all(map(_WRAPPER_PREFIX.match, bare_names))
+        else bare_names
+    )
 
 
 class _ModuleIndex(NamedTuple):
-    """The tensors of a module, by their ids."""
+    """The names of a module's tensors, and the private and extra ones among them, all by the ``id`` of the tensor."""
 
     names: dict[int, str]
     private: set[int]
     extra_buffers: set[int]
-    """the buffers that the user has named to be shared"""
+    """The ids of the buffers that the user has named to be shared."""
 
 
 def _index_module(module: Any, rules: SharingRules) -> _ModuleIndex:
     """Index a module's tensors. A tied tensor has the alphabetically first of its names, and is private if any is."""
     pairs = [*module.named_parameters(remove_duplicate=False), *module.named_buffers(remove_duplicate=False)]
     wrapped_names = tuple([name for name, _ in pairs])
-    private = match_names(wrapped_names, rules.private)
-    extra_buffers = match_names(wrapped_names, () if isinstance(rules.buffers, int) else rules.buffers, "buffers")
+    private_names = match_names(wrapped_names, rules.private)
+    extra_buffer_names = match_names(wrapped_names, () if isinstance(rules.buffers, int) else rules.buffers, "buffers")
     ids = [id(tensor) for _, tensor in pairs]
     return _ModuleIndex(
         dict(sorted(zip(ids, _strip_wrappers(wrapped_names), strict=True), reverse=True)),
-        {id(tensor) for name, tensor in pairs if name in private},
-        {id(tensor) for name, tensor in pairs if name in extra_buffers},
+        {id(tensor) for name, tensor in pairs if name in private_names},
+        {id(tensor) for name, tensor in pairs if name in extra_buffer_names},
     )
 
 
@@ -113,10 +121,10 @@ def _find_running_statistics(module: Any) -> set[int]:
     for layer in module.modules():
         if layer._buffers:
             weights = [parameter for parameter in layer._parameters.values() if parameter is not None]
-            frozen = "weight" in layer._buffers or (
+            is_frozen = "weight" in layer._buffers or (
                 weights and not any(parameter.requires_grad for parameter in weights)
             )
-            ids |= {id(buffer) for name, buffer in layer._buffers.items() if _RUNNING.search(name) and not frozen}
+            ids |= {id(buffer) for name, buffer in layer._buffers.items() if _RUNNING.search(name) and not is_frozen}
     return ids
 
 
@@ -125,9 +133,9 @@ def select_buffers(module: Any, rules: SharingRules) -> dict[str, Any]:
     buffers = [buffer for buffer in module.buffers() if buffer.is_floating_point()] if rules.buffers else []
     if not buffers:
         return {}
-    names, private, extra_buffers = _index_module(module, rules)
-    shared = (_find_running_statistics(module) | extra_buffers) - private
-    return {names[id(buffer)]: buffer for buffer in buffers if id(buffer) in shared}
+    names, private_ids, extra_buffer_ids = _index_module(module, rules)
+    shared_ids = (_find_running_statistics(module) | extra_buffer_ids) - private_ids
+    return {names[id(buffer)]: buffer for buffer in buffers if id(buffer) in shared_ids}
 
 
 def refuse_buffers(module: Any, rules: SharingRules) -> None:
@@ -140,7 +148,7 @@ def refuse_buffers(module: Any, rules: SharingRules) -> None:
 
 
 class BufferMonitor:
-    """Checks, between a module's first two exchanges, that the buffers which are not shared are constants."""
+    """A check that the buffers which are not shared stay constant between a module's first two exchanges."""
 
     def __init__(self, rules: SharingRules) -> None:
         self._rules = rules
@@ -148,34 +156,34 @@ class BufferMonitor:
         self._sums: dict[str, float] = {}
 
     def check(self, module: Any) -> None:
-        """Warn if such a buffer has changed."""
+        """Warn if a buffer that is neither shared nor declared private has changed between the first two calls."""
         self._check_count += 1
         if self._check_count > 2 or not self._rules.buffers:
             return
-        names, private, extra_buffers = _index_module(module, self._rules)
-        accounted_for = _find_running_statistics(module) | extra_buffers | private
-        previous = self._sums
+        names, private_ids, extra_buffer_ids = _index_module(module, self._rules)
+        exempt_ids = _find_running_statistics(module) | extra_buffer_ids | private_ids
+        previous_sums = self._sums
         self._sums = {
             names[id(buffer)]: float(buffer.detach().sum())
             for layer in module.modules()
             for name, buffer in layer._buffers.items()
-            if buffer is not None and buffer.is_floating_point() and id(buffer) not in accounted_for
+            if buffer is not None and buffer.is_floating_point() and id(buffer) not in exempt_ids
             if name not in layer._non_persistent_buffers_set and not hasattr(layer, "running_mean")
         }
-        changed = [name for name, total in self._sums.items() if abs(total - previous.get(name, total)) > 0]
-        if changed:
-            name = changed[0]
+        changed_names = [name for name, total in self._sums.items() if abs(total - previous_sums.get(name, total)) > 0]
+        if changed_names:
+            name = changed_names[0]
             warn([f"the buffer {name!r} changes, and is not shared. Give join buffers={name!r} or private={name!r}."])
 
 
 def select_module_parameters(module: Any, rules: SharingRules) -> dict[str, Any]:
-    """Return the trainable parameters that are not private; all of them where none is trainable, as in a teacher."""
+    """Return a module's trainable parameters that are not private. If none is trainable, as in a teacher, all count."""
     if type(module).__name__ == "FullyShardedDataParallel":
         raise make_sharding_error()
-    names, private, _ = _index_module(module, rules)
+    names, private_ids, _ = _index_module(module, rules)
     parameters = list(module.parameters())
-    trained = [tensor for tensor in parameters if tensor.requires_grad] or parameters
-    return {names[id(tensor)]: tensor for tensor in trained if id(tensor) not in private}
+    candidates = [tensor for tensor in parameters if tensor.requires_grad] or parameters
+    return {names[id(tensor)]: tensor for tensor in candidates if id(tensor) not in private_ids}
 
 
 def select_optimizer_parameters(
@@ -183,14 +191,14 @@ def select_optimizer_parameters(
 ) -> dict[str, Any]:
     """Return the parameters of an optimiser that are not private, in its order; frozen ones only on request.
 
-    Those that neither ``module`` nor the optimiser has a name for are named by their index.
+    A parameter that has no name in ``module`` or in the optimiser is named by its index.
     """
     if type(module).__name__ == "FullyShardedDataParallel":
         raise make_sharding_error()
     groups = optimizer.param_groups
     tensors = [tensor for group in groups for tensor in group["params"]]
     if module is not None:
-        names, private, _ = _index_module(module, rules)
+        names, private_ids, _ = _index_module(module, rules)
     else:
         param_names = tuple([name for group in groups for name in group.get("param_names", ())])
         if rules.private and not param_names:
@@ -200,16 +208,16 @@ def select_optimizer_parameters(
             )
         names = dict(zip(map(id, tensors), _strip_wrappers(param_names), strict=False))
         private_names = match_names(param_names, rules.private)
-        private = {id(tensor) for tensor, name in zip(tensors, param_names, strict=False) if name in private_names}
+        private_ids = {id(tensor) for tensor, name in zip(tensors, param_names, strict=False) if name in private_names}
     return {
         names.get(id(tensor), f"parameter {index}"): tensor
         for index, tensor in enumerate(tensors)
-        if id(tensor) not in private and (include_frozen or tensor.requires_grad)
+        if id(tensor) not in private_ids and (include_frozen or tensor.requires_grad)
     }
 
 
 def make_sharding_error() -> ConfigError:
-    """Return the error for a model of which this process has a part only."""
+    """Return the error for a model that is sharded over several processes."""
     return ConfigError(
         "the model is sharded over several processes (FSDP, DTensor), and dmtl needs each site's shared tensors whole "
         "in one process: keep these out of the sharding, or give each site one process."

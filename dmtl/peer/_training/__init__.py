@@ -1,1 +1,1 @@
-"""Optimisers and models of a user's training loop, and when they exchange."""
+"""The optimisers and models of a user's training loop, and the timing of their exchanges."""

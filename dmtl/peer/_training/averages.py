@@ -1,4 +1,4 @@
-"""The models that a loop passes to ``Peer.average``: each is read anew, and recognised by its names and shapes."""
+"""Exchange of the models that a loop passes to ``Peer.average``, which are recognised by their names and shapes."""
 
 from __future__ import annotations
 
@@ -23,23 +23,23 @@ from dmtl.peer.pieces import TensorView
 __all__ = ["ModelAverager"]
 
 _MAX_GROUPS = 8
-"""most tensor groups whose buffers and states a rank keeps"""
+"""The largest number of tensor groups whose buffers and states a rank keeps."""
 
 
 class ModelAverager:
-    """Implements ``average``, ``begin``, ``finish`` and ``agree`` of one peer."""
+    """The implementation of ``average``, ``begin``, ``finish`` and ``agree`` for one peer."""
 
     def __init__(self, scheduler: ExchangeScheduler, rules: SharingRules, coupling: Coupling | None) -> None:
         self._scheduler = scheduler
         self._rules = rules
         self.coupling = coupling
-        """the multi-task method of the groups that are added; None for the average"""
+        """The multi-task method for new tensor groups, or None for the average."""
         self._groups: dict[Signature, AveragedTensors | CoupledTensors] = {}
         self._models: dict[Signature, Any] = {}
-        """the user's object that holds the tensors of each group"""
+        """The user's object that holds the tensors of each group."""
         self._saved: dict[str, Any] = {}
         self._change: Vec | None = None
-        """(d,) what ``finish`` adds to the model, once the messages have arrived"""
+        """The change (d,) that ``finish`` adds to the model. It is valid once the messages have arrived."""
         self._buffer_monitor = BufferMonitor(rules)
 
     @property
@@ -48,7 +48,7 @@ class ModelAverager:
         return self._change is not None
 
     def average(self, model: Any, weight: float, judge: Callable[[], Any] | None) -> Any:
-        """Exchange a model; return it, or the object that replaces it."""
+        """Exchange a model and return it, or a new object if its arrays are immutable."""
         group = self._get_group(model, weight, judge)
         self._scheduler.exchange(group)
         self._models[group.signature] = group.model.result()
@@ -65,7 +65,7 @@ class ModelAverager:
         self._scheduler.exchange(group, non_blocking=True)
 
     def finish(self, model: Any) -> Any:
-        """Add to the model the difference between the average and the snapshot."""
+        """Complete a non-blocking exchange: add the average minus the snapshot to the model, and return the model."""
         if self._change is None:
             raise ConfigError("finish is called without begin.")
         self._scheduler.wait()
@@ -106,15 +106,15 @@ class ModelAverager:
             state["change"] = self._change.copy()
         return state
 
-    def load_state_dict(self, saved: dict[str, Any]) -> None:
+    def load_state_dict(self, saved_state: dict[str, Any]) -> None:
         """Resume from a ``state_dict``."""
-        self._change = saved.pop("change", None)
-        self._saved = saved
+        self._change = saved_state.pop("change", None)
+        self._saved = saved_state
 
     def _get_group(
         self, model: Any, weight: float | None, judge: Callable[[], Any] | None
     ) -> AveragedTensors | CoupledTensors:
-        """Return the group of a model, with its current tensors. If ``weight`` is None, weight and judge are kept."""
+        """Return a model's group, with its current tensors. A ``weight`` of None keeps the weight and the judge."""
         # In a loop that also shares a module or an optimiser, arrays are metrics such as a loss: they are averaged.
         is_metric = not is_module(model) and any(map(is_module, self._models.values()))
         has_optimizer = any(group.always_served for group in self._scheduler.groups)
@@ -140,15 +140,17 @@ class ModelAverager:
     def _add_group(
         self, model: Any, signature: Signature, coupling: Coupling | None
     ) -> AveragedTensors | CoupledTensors:
-        """Add a group, in place of earlier groups of the same object or else, if there are too many, the oldest one."""
+        """Add a group that replaces earlier groups of the same object or, if there are too many, the oldest one."""
         scheduler = self._scheduler
-        outdated = [other for other, holder in self._models.items() if holder is model]
-        oldest = list(self._groups)[: max(0, len(self._groups) + 1 - _MAX_GROUPS)]
-        for other in outdated or oldest:
-            del self._models[other]
-            removed = self._groups.pop(other)
-            scheduler.groups.remove(removed)
-            scheduler.release_channel(removed.key)
+        outdated_signatures = [
+            old_signature for old_signature, known_model in self._models.items() if known_model is model
+        ]
+        oldest_signatures = list(self._groups)[: max(0, len(self._groups) + 1 - _MAX_GROUPS)]
+        for old_signature in outdated_signatures or oldest_signatures:
+            del self._models[old_signature]
+            old_group = self._groups.pop(old_signature)
+            scheduler.groups.remove(old_group)
+            scheduler.release_channel(old_group.key)
 
         def get_tensors() -> FlatTensors:
             return self._flatten(self._models[signature], coupling)

@@ -1,4 +1,4 @@
-"""Exchanges after the steps of one optimiser, without a change to the training loop."""
+"""Hooks that start exchanges after the steps of one optimiser, without a change to the training loop."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from dmtl.peer._training.torch_steps import StepListener
 __all__ = ["OptimizerHooks"]
 
 KEY = "dmtl"
-"""the entry of an optimiser's ``state_dict`` that holds the state of a local-step method"""
+"""The entry of an optimiser's ``state_dict`` that holds the state of a local-step method"""
 
 
 class OptimizerHooks:
-    """Counts the steps of one optimiser, tracks which of its parameters are shared, and starts their exchanges."""
+    """Hooks that count the steps of one optimiser, track its shared parameters, and start their exchanges."""
 
     def __init__(
         self,
@@ -39,23 +39,27 @@ class OptimizerHooks:
         self.optimizer = optimizer
         self.every = every
         self.steps = 0
-        """steps taken since this rank last requested an exchange"""
+        """The number of steps since this rank last requested an exchange."""
         self.on_new_parameters: Callable[[OptimizerHooks, dict[str, Any]], None] = lambda *_: None
-        """called before a step with the shared parameters that no earlier step has trained, by name"""
+        """A callback that runs before a step, and gets the shared parameters that no earlier step has trained, by name.
+        """
         self.on_round: Callable[[], None] = lambda: None
         self._tag = tag
         self._module = module
         self._rules = rules
         self._trainable_ids: list[int] | None = None
-        """ids of the parameters that the last step could change"""
+        """The ids of the parameters that the last step could change."""
         self._seen_ids: set[int] = set()
         self._has_unnamed_layout = False
-        """whether a checkpoint without names was loaded: it has all parameters, in the optimiser's order"""
+        """Whether a checkpoint without names was loaded.
+
+        Such a checkpoint has all parameters, in the optimiser's order.
+        """
         self._includes_buffers = method is None
         self._parameters = self.select_parameters()
         self.group: NamedTensors
         self.buffers: AveragedTensors | None = None
-        """under a local-step method, the running statistics: they are averaged apart, without momentum"""
+        """The running statistics under a local-step method, which are averaged separately and without momentum."""
         if isinstance(method, InnerOuter):
             self.group = OuterSteps(scheduler, self._get_tensors, tag, optimizer, every, method.outer())
             self.buffers = AveragedTensors(scheduler, lambda: FlatTensors(self._select_buffers()), f"{tag} buffers")
@@ -70,7 +74,7 @@ class OptimizerHooks:
         else:
             self.group = AveragedTensors(scheduler, self._get_tensors, tag)
         self.group.always_served = True
-        self._get_tensors()  # raises now for tensors that cannot be shared
+        self._get_tensors()  # Raise now for tensors that cannot be shared.
         scheduler.groups.append(self.group)
         if self.buffers:
             scheduler.groups.append(self.buffers)
@@ -78,7 +82,7 @@ class OptimizerHooks:
 
     @property
     def has_unshared_steps(self) -> bool:
-        """Whether steps since the last exchange are missing from a model that the ranks are to have in common."""
+        """Whether the ranks learn a common model, and this rank has taken steps since its last exchange."""
         return self.steps > 0 and self.scheduler.backend.size > 1 and not isinstance(self.group, CoupledTensors)
 
     def configure(self, weight: float, judge: Judge | None) -> None:
@@ -90,11 +94,11 @@ class OptimizerHooks:
 
     def set_coupling(self, coupling: Coupling) -> None:
         """Change the multi-task method, before the first step."""
-        former = self.group
+        old_group = self.group
         self.group = make_coupled_tensors(self.scheduler, self._get_tensors, coupling, self._tag)
         self.group.always_served = True
-        self.scheduler.groups[self.scheduler.groups.index(former)] = self.group
-        self.configure(former.weight, former.judge)
+        self.scheduler.groups[self.scheduler.groups.index(old_group)] = self.group
+        self.configure(old_group.weight, old_group.judge)
 
     def select_parameters(self, include_frozen: bool = False) -> dict[str, Any]:
         """Return the shared parameters by name."""
@@ -110,14 +114,14 @@ class OptimizerHooks:
                 self._end_round()
 
     def state_dict(self) -> dict[str, Any]:
-        """Return what the next steps depend on, apart from the optimiser's own ``state_dict``."""
+        """Return the step count and any multi-task state, which the optimiser's own ``state_dict`` does not hold."""
         return {"steps": self.steps} | (self.group.state_dict() if isinstance(self.group, CoupledTensors) else {})
 
-    def load_state_dict(self, saved: dict[str, Any]) -> None:
+    def load_state_dict(self, saved_state: dict[str, Any]) -> None:
         """Resume from a ``state_dict``."""
-        self.steps = int(saved["steps"])
-        if isinstance(self.group, CoupledTensors) and "key" in saved:
-            self.group.load_state_dict(saved)
+        self.steps = int(saved_state["steps"])
+        if isinstance(self.group, CoupledTensors) and "key" in saved_state:
+            self.group.load_state_dict(saved_state)
 
     def _select_buffers(self) -> dict[str, Any]:
         return {} if self._module is None else select_buffers(self._module, self._rules)
@@ -127,12 +131,13 @@ class OptimizerHooks:
         return FlatTensors(self._parameters | buffers, ordered=self._has_unnamed_layout)
 
     def _before_step(self) -> None:
+        """Update the shared parameters if the trainable ones have changed, and prepare the method for the step."""
         param_groups = self.optimizer.param_groups
         trainable_ids = [id(tensor) for group in param_groups for tensor in group["params"] if tensor.requires_grad]
         if trainable_ids != self._trainable_ids:
             parameters = self.select_parameters()
-            new = {name: tensor for name, tensor in parameters.items() if id(tensor) not in self._seen_ids}
-            self.on_new_parameters(self, new)
+            new_parameters = {name: tensor for name, tensor in parameters.items() if id(tensor) not in self._seen_ids}
+            self.on_new_parameters(self, new_parameters)
             self._trainable_ids = trainable_ids
             self._parameters = parameters
             self._seen_ids.update(map(id, parameters.values()))
@@ -148,6 +153,7 @@ class OptimizerHooks:
             self.group.step_size += _read_step_size(self.optimizer)
 
     def _after_step(self) -> None:
+        """Count the step, and end the round if an exchange is due."""
         self.steps += 1
         if isinstance(self.group, OuterSteps):
             self.group.after_step()
@@ -155,6 +161,7 @@ class OptimizerHooks:
             self._end_round()
 
     def _end_round(self) -> None:
+        """Exchange the running statistics and the parameters, and reset the step count."""
         self.steps = 0
         self.on_round()
         self.scheduler.wait()
@@ -183,7 +190,7 @@ class OptimizerHooks:
 
 
 def _read_step_size(optimizer: Any) -> float:
-    """Return the effective learning rate of SGD if all parameter groups have the same one; else 0, for unknown."""
+    """Return the effective learning rate of SGD if all parameter groups have the same rate, or else 0 for unknown."""
     if type(optimizer).__name__ != "SGD":
         return 0.0
     rates = {

@@ -41,14 +41,14 @@ class OptimizerRegistry:
         self._has_resumed = False
         self._has_started = False
         self._compared: dict[int, Any] = {}
-        """id -> parameter, for those that have been compared with the other ranks"""
+        """The parameters that have been compared with those of the other ranks, by their ids."""
 
     @property
     def _is_asynchronous(self) -> bool:
         return self._scheduler.backend.settings.get("transport") == "async"
 
     def add(self, optimizer: Any, every: int | None, module: Any, weight: float, judge: Judge | None) -> None:
-        """Exchange after each ``every`` steps of an optimiser."""
+        """Register an optimiser, so that its parameters are exchanged once in ``every`` steps."""
         optimizer = unwrap_optimizer(optimizer)
         if any(hooks.optimizer is optimizer for hooks in self.hooks):
             raise ConfigError("this optimiser exchanges already. Give it to peer.optimizer once.")
@@ -78,11 +78,11 @@ class OptimizerRegistry:
         """Return the state of the hooks of each optimiser."""
         return [hooks.state_dict() for hooks in self.hooks] + self._saved[len(self.hooks) :]
 
-    def load_state_dict(self, saved: list[dict[str, Any]]) -> None:
+    def load_state_dict(self, saved_states: list[dict[str, Any]]) -> None:
         """Resume from a ``state_dict``, with the present optimisers and those that are added later."""
-        self._saved = saved
+        self._saved = saved_states
         self._has_resumed = True
-        for hooks, state in zip(self.hooks, saved, strict=False):
+        for hooks, state in zip(self.hooks, saved_states, strict=False):
             hooks.load_state_dict(state)
 
     def connect_if_needed(self) -> None:
@@ -99,20 +99,23 @@ class OptimizerRegistry:
             hooks.flush()
 
     def finalise(self) -> bool:
-        """Give the parameters the final model of a local-step method; return whether that has changed any."""
-        changed = [hooks.group.finalise() for hooks in self.hooks if isinstance(hooks.group, OuterSteps)]
-        return any(changed)
+        """Give the parameters the final model of a local-step method, and return whether any parameter has changed."""
+        change_flags = [hooks.group.finalise() for hooks in self.hooks if isinstance(hooks.group, OuterSteps)]
+        return any(change_flags)
 
-    def _agree_on_parameters(self, hooks: OptimizerHooks, new: dict[str, Any]) -> None:
+    def _agree_on_parameters(self, hooks: OptimizerHooks, new_parameters: dict[str, Any]) -> None:
         """Compare new parameters with those of the other ranks, and agree on their values if they are untrained."""
         scheduler = self._scheduler
         if scheduler.backend.size == 1 or self._is_asynchronous:
             return
         is_first = not self._has_started
         self._has_started = True
-        candidates = {hooks: new}
+        candidates = {hooks: new_parameters}
         if is_first:
-            candidates = {one: one.select_parameters() or one.select_parameters(True) for one in self.hooks}
+            candidates = {
+                optimizer_hooks: optimizer_hooks.select_parameters() or optimizer_hooks.select_parameters(True)
+                for optimizer_hooks in self.hooks
+            }
         parameters = {
             f"{name} of optimiser {self.hooks.index(owner)}" if len(self.hooks) > 1 else name: tensor
             for owner, tensors in candidates.items()
@@ -130,7 +133,7 @@ class OptimizerRegistry:
         judge = hooks.group.judge
         view = TensorView(model.size, model.to_vector, rows=judge.count_rows() if judge else 0)
         agreement = InitialWeights(model, view, self._common_start and not is_trained, repr(self._method))
-        agreement.always_served = is_first  # no rank has reached an exchange of an optimiser yet
+        agreement.always_served = is_first  # No rank has reached an exchange of an optimiser yet.
         scheduler.exchange(agreement)
         if is_first:
             for owner in self.hooks:

@@ -1,4 +1,4 @@
-"""The tensors of 'median-pull', which are exchanged and moved chunk by chunk where the links allow it."""
+"""The tensor group of 'median-pull', which is exchanged and updated chunk by chunk where the links allow it."""
 
 from __future__ import annotations
 
@@ -26,20 +26,23 @@ __all__ = ["make_coupled_tensors"]
 def make_coupled_tensors(
     scheduler: ExchangeScheduler, get_tensors: Callable[[], FlatTensors], coupling: Coupling, tag: str = ""
 ) -> CoupledTensors:
-    """Return the kind of group that a multi-task method needs."""
-    kind = _ProbedTensors if isinstance(coupling.algorithm, MedianPull) else CoupledTensors
-    return kind(scheduler, get_tensors, coupling, tag)
+    """Return a tensor group of the class that a multi-task method needs."""
+    group_class = _ProbedTensors if isinstance(coupling.algorithm, MedianPull) else CoupledTensors
+    return group_class(scheduler, get_tensors, coupling, tag)
 
 
 class _ProbedTensors(CoupledTensors):
-    """A group that keeps a probe of each chunk, and no copy of any neighbour's tensors."""
+    """A tensor group that keeps a probe of each chunk, and no copy of any neighbour's tensors.
+
+    A ``Probe`` holds the statistics from which 'median-pull' computes its trust, on a sample of the coordinates.
+    """
 
     _probes: dict[int, Probe]
-    """by the offset of the chunk; they belong to the tensors of ``_state_key``"""
+    """The probe of each chunk, by the chunk's offset. The probes belong to the tensors of ``_state_key``"""
     _record: Record | None = None
-    """how far the rank has followed its neighbours; None without trust_majority"""
+    """The record of how far the rank has followed its neighbours, or None if ``trust_majority`` is not set."""
     _saved: dict[str, Any] | None = None
-    """the loaded checkpoint, until the tensors are known"""
+    """The loaded checkpoint, until the tensors are known."""
 
     @property
     def _method(self) -> MedianPull:
@@ -50,31 +53,33 @@ class _ProbedTensors(CoupledTensors):
         probes = {name: array.copy() for name, array in arrays.items()}
         return self._saved or {"key": self._state_key, "probes": probes, "record": flatten(self._record)}
 
-    def load_state_dict(self, saved: dict[str, Any]) -> None:
-        self._saved = saved
+    def load_state_dict(self, saved_state: dict[str, Any]) -> None:
+        self._saved = saved_state
         self._state_key = 0
 
     def ensure_start(self) -> None:
+        """Create the probes and the record if the tensors are new, and restore them from a matching checkpoint."""
         if self._state_key == self.key:
             return
         chunks = dict(split_into_chunks(self.model.size))
-        neighbours = len(self.scheduler.backend.neighbours)
-        saved = self._saved["probes"] if self._saved and self._saved["key"] == self.key else None
+        neighbour_count = len(self.scheduler.backend.neighbours)
+        saved_probes = self._saved["probes"] if self._saved and self._saved["key"] == self.key else None
         has_checks = self._method.checks
-        projects = self._method.trust_majority is not None
-        lasting = self._method.lasting
-        if saved:  # A run goes on as it has begun: 'auto' had no checks in release 0.5.0, and no projection in 0.6.0.
-            has_checks = any(".checks." in name for name in saved)
-            projects = any(name.endswith(".whole_start") for name in saved)
-            lasting = not any(name.endswith(".resistance") for name in saved)
+        is_projected = self._method.trust_majority is not None
+        is_lasting = self._method.lasting
+        if saved_probes:  # A resumed run keeps its rules: 'auto' had no checks in 0.5.0, and no projection in 0.6.0.
+            has_checks = any(".checks." in name for name in saved_probes)
+            is_projected = any(name.endswith(".whole_start") for name in saved_probes)
+            is_lasting = not any(name.endswith(".resistance") for name in saved_probes)
         probes = tuple(
-            Probe.at_start(self._read(*chunk), neighbours, has_checks, projects, lasting) for chunk in chunks.items()
+            Probe.at_start(self._read(*chunk), neighbour_count, has_checks, is_projected, is_lasting)
+            for chunk in chunks.items()
         )
-        if saved:
-            probes = unflatten(probes, saved)
+        if saved_probes:
+            probes = unflatten(probes, saved_probes)
         self._probes = dict(zip(chunks, probes, strict=True))
-        self._record = None if self._method.trust_majority is None else Record.at_start(neighbours)
-        if saved and self._saved and self._saved.get("record"):
+        self._record = None if self._method.trust_majority is None else Record.at_start(neighbour_count)
+        if saved_probes and self._saved and self._saved.get("record"):
             self._record = unflatten(self._record, self._saved["record"])
         self._saved = None
         self._state_key = self.key
@@ -95,7 +100,7 @@ class _ProbedTensors(CoupledTensors):
         return channel
 
     def serve(self, edges: ActiveEdges) -> TensorChannel:
-        """Send the tensors, and keep them and the probes as they are."""
+        """Send the tensors at a neighbour's request, and leave the tensors and the probes unchanged."""
         self.ensure_start()
         probes = dict(self._probes)
         self._suspend_judge()
@@ -107,40 +112,44 @@ class _ProbedTensors(CoupledTensors):
     def _run_round(
         self, edges: ActiveEdges | None, write: Callable[[Sequence[Vec], int], None]
     ) -> tuple[TensorChannel, Record | None]:
-        """Take the method's step, and give each moved chunk to ``write``. Return the channel and the new record."""
+        """Take the method's step, and pass each updated chunk to ``write``. Return the channel and the new record."""
         channel = self.scheduler.get_channel(self, 1, self.model.half_precision, self._coupling.algorithm)
         if edges and channel.can_stream and channel.node.screen.linear and not self.judge:
             access = ChunkAccess(lambda rows, offset: self.model.read(rows[0], offset), write, combine=self._move_chunk)
             channel.stream(self.view, access, edges)
-            trust, age, invalid, *_ = channel.statistics
-            present = age >= 0 if invalid is None else (age >= 0) & ~invalid
-            return channel, self._record and self._record.conclude(trust, present, [*self._probes.values()])
+            trust, age, invalid_mask, *_ = channel.statistics
+            is_present = age >= 0 if invalid_mask is None else (age >= 0) & ~invalid_mask
+            return channel, self._record and self._record.conclude(trust, is_present, [*self._probes.values()])
         empty_state = channel.ensure_state(self.view, np.zeros(0, self.dtype)).model
-        trained = self.model.to_vector()
-        self.view.trained = trained
-        state = empty_state._replace(x=trained, psi=trained, probes=(*self._probes.values(),), record=self._record)
+        trained_vector = self.model.to_vector()
+        self.view.trained = trained_vector
+        state = empty_state._replace(
+            x=trained_vector, psi=trained_vector, probes=(*self._probes.values(),), record=self._record
+        )
         state = channel.run_round(state, edges)
         self.view.trained = None
         channel.set_method_state(empty_state)
         self._probes = dict(zip(self._probes, state.probes, strict=True))
-        for offset, length in split_into_chunks(len(trained)):
+        for offset, length in split_into_chunks(len(trained_vector)):
             write([state.x[offset : offset + length]], offset)
         return channel, state.record
 
     def _move_chunk(self, inbox: Inbox, view: View, offset: int) -> tuple[Vec, Vec]:
-        own = inbox.rows[0][0]
-        others = inbox.messages[:, 0]
-        present = inbox.valid & (view.weights[1:] > 0)
-        probe = self._probes[offset].observe(own, others, present)
+        """Update a chunk's probe, and return the chunk (n,) pulled towards the neighbours, and the trust (k,)."""
+        own_chunk = inbox.rows[0][0]
+        neighbour_chunks = inbox.messages[:, 0]
+        is_present = inbox.valid & (view.weights[1:] > 0)
+        probe = self._probes[offset].observe(own_chunk, neighbour_chunks, is_present)
         self._probes[offset] = probe
-        trust = probe.trust * present
-        pull = probe.compute_pull(own, others, present, trust, self._method.strength)
-        return own + pull, trust if probe.whole_start is None else trust * pull.any()
+        trust = probe.trust * is_present
+        pull = probe.compute_pull(own_chunk, neighbour_chunks, is_present, trust, self._method.strength)
+        return own_chunk + pull, trust if probe.whole_start is None else trust * pull.any()
 
-    def _store(self, moved: Sequence[Vec], offset: int) -> None:
-        self.model.write(moved[0], offset)
-        rounded = self._read(offset, len(moved[0]))  # Rounding to 16 bits must not look like training.
-        self._probes[offset] = self._probes[offset].restart(rounded)
+    def _store(self, new_chunks: Sequence[Vec], offset: int) -> None:
+        """Write an updated chunk into the model, and make it the starting point of the chunk's probe."""
+        self.model.write(new_chunks[0], offset)
+        stored_chunk = self._read(offset, len(new_chunks[0]))  # Rounding to 16 bits must not look like training.
+        self._probes[offset] = self._probes[offset].restart(stored_chunk)
 
     def _read(self, offset: int, length: int) -> Vec:
         return self.model.read(np.empty(length, self.dtype), offset)

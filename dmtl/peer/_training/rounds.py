@@ -20,7 +20,7 @@ __all__ = ["OuterSteps"]
 
 
 class OuterSteps(NamedTensors):
-    """The parameters of one optimiser under a local-step method. A coordinate-wise method steps chunk by chunk."""
+    """The tensor group of one optimiser under a local-step method. A coordinate-wise method steps chunk by chunk."""
 
     def __init__(
         self,
@@ -36,26 +36,28 @@ class OuterSteps(NamedTensors):
         self.every = every
         self.outer = outer
         self.start: Vec = np.zeros(0)
-        """(d,) the model at the beginning of the round; (0,) before the first round"""
+        """The model (d,) at the beginning of the round. It is empty before the first round."""
         self.memory: Any = ()
         self.corrections: list[Any] = []
-        """the tensor that is added to each gradient, on its device; empty if the method adds none"""
+        """The tensor that is added to each gradient, on its device. The list is empty if the method adds none."""
         self.offsets: list[Any] = []
-        """the tensor that is added to each parameter after a step, on its device; empty if the method adds none"""
+        """The tensor that is added to each parameter after a step, on its device. The list is empty if there is none.
+        """
         self.gradient_sums: list[Any] = []
-        """the sums of this round's gradients, on their devices; empty if the method does not need them"""
+        """The sums of this round's gradients, on their devices. The list is empty if the method does not need them."""
         self.in_flight: Inner | None = None
-        """the inner steps whose result is being exchanged while training goes on"""
+        """The result of the inner steps that is being exchanged while training continues, or None."""
         self.in_flight_averages: tuple[Vec, ...] = ()
-        """the averages of that result; empty until it is sent"""
+        """The message for ``in_flight``, which the exchange overwrites with its averages. It is empty until it is sent.
+        """
         self._saved: dict[str, Any] = {}
         self._state_key = 0
-        """key of the tensors to which the memory belongs"""
+        """The key of the tensors to which the method's memory belongs."""
         self._is_final = False
-        """whether the parameters hold the result of ``finalise``, which must not be applied twice"""
+        """Whether the parameters hold the result of ``finalise``, which must not be applied twice"""
 
     def set_tensors(self, model: FlatTensors) -> None:
-        """Make these the tensors that are exchanged next; a message may be shorter than they are."""
+        """Set the tensors that are exchanged next. The method's message may be shorter than they are."""
         super().set_tensors(model)
         self.view.dim = self.outer.length(model.size) if model.size else 0
 
@@ -69,7 +71,7 @@ class OuterSteps(NamedTensors):
         self._is_final = False
         if self._state_key != self.key:
             self._begin_first_round()
-        if self.in_flight and not self.in_flight_averages:  # after a checkpoint that has no messages
+        if self.in_flight and not self.in_flight_averages:  # The loaded checkpoint had no messages.
             self._send(self.in_flight)
         if not (self.corrections or self.gradient_sums or self.outer.adapts):
             return
@@ -166,20 +168,20 @@ class OuterSteps(NamedTensors):
             state["final"] = True
         return {**state, "key": self._state_key}
 
-    def load_state_dict(self, saved: dict[str, Any]) -> None:
-        """Resume from a ``state_dict``. One of other tensors is kept until the next step, when they may match."""
+    def load_state_dict(self, saved_state: dict[str, Any]) -> None:
+        """Resume from a ``state_dict``. A state of other tensors is kept until the next step, when they may match."""
         self.set_tensors(self.get_tensors())
-        self._saved = {} if saved.get("key", self.key) == self.key else saved
-        if self._saved or "start" not in saved:
+        self._saved = {} if saved_state.get("key", self.key) == self.key else saved_state
+        if self._saved or "start" not in saved_state:
             return
-        self.start = _to_numpy(saved["start"])
+        self.start = _to_numpy(saved_state["start"])
         self._state_key = self.key
-        self._is_final = saved.get("final", False)
+        self._is_final = saved_state.get("final", False)
         memory_type = type(self.outer.start(self.start[:0], self.every))
-        self._set_memory(memory_type(*map(_to_numpy, saved["memory"])))
-        self.in_flight = Inner(*map(_to_numpy, saved["travelling"])) if "travelling" in saved else None
-        self.in_flight_averages = tuple(map(_to_numpy, saved.get("arrived", ())))
-        _flatten(self.gradient_sums).write(_to_numpy(saved["sums"]))
+        self._set_memory(memory_type(*map(_to_numpy, saved_state["memory"])))
+        self.in_flight = Inner(*map(_to_numpy, saved_state["travelling"])) if "travelling" in saved_state else None
+        self.in_flight_averages = tuple(map(_to_numpy, saved_state.get("arrived", ())))
+        _flatten(self.gradient_sums).write(_to_numpy(saved_state["sums"]))
 
     def _begin_first_round(self) -> None:
         self.scheduler.wait()
@@ -193,7 +195,7 @@ class OuterSteps(NamedTensors):
             self.scheduler.exchange(self)
 
     def _get_inner_tensors(self) -> tuple[FlatTensors, FlatTensors, FlatTensors]:
-        """Return the parameters, the gradient sums and Adam's mean squares; the last two may be empty."""
+        """Return the parameters, the gradient sums and Adam's second moments; the last two may be empty."""
         return self.model, _flatten(self.gradient_sums), self._get_mean_squares()
 
     def _read_inner(self) -> Inner:
@@ -202,36 +204,37 @@ class OuterSteps(NamedTensors):
 
     def _read_inner_chunk(self, tensors: Sequence[FlatTensors], offset: int, length: int) -> Inner:
         end, gradient_sum, squares = (
-            flat.read(np.empty(length if flat.size else 0, self.dtype), offset) for flat in tensors
+            flat_tensors.read(np.empty(length if flat_tensors.size else 0, self.dtype), offset)
+            for flat_tensors in tensors
         )
         start = self.start[offset : offset + length]
         return Inner(start, end, gradient_sum / self.every, self.every, self.scheduler.exchange_count, squares)
 
     def _access_chunks(self) -> ChunkAccess:
-        """Return an access that takes the outer step for each chunk, and updates the method's memory in place."""
+        """Return a ``ChunkAccess`` that takes the outer step chunk by chunk, updating the method's memory in place."""
         tensors = self._get_inner_tensors()
         model, _, squares = tensors
-        last_read: dict[int, Inner] = {}
+        cached_inner: dict[int, Inner] = {}
 
         def slice_memory(offset: int, length: int) -> Any:
             return type(self.memory)(*[vector[offset : offset + length] for vector in self.memory])
 
         def read(rows: Mat, offset: int) -> None:
-            last_read.clear()
-            last_read[offset] = self._read_inner_chunk(tensors, offset, rows.shape[1])
-            message = self.outer.message(slice_memory(offset, rows.shape[1]), last_read[offset])
+            cached_inner.clear()
+            cached_inner[offset] = self._read_inner_chunk(tensors, offset, rows.shape[1])
+            message = self.outer.message(slice_memory(offset, rows.shape[1]), cached_inner[offset])
             for row, vector in zip(rows, message, strict=True):
                 row[...] = vector
 
         def write(means: Sequence[Vec], offset: int) -> None:
-            inner = last_read.pop(offset, None) or self._read_inner_chunk(tensors, offset, len(means[0]))
+            inner = cached_inner.pop(offset, None) or self._read_inner_chunk(tensors, offset, len(means[0]))
             old_memory = slice_memory(offset, len(means[0]))
             x, new_memory = self.outer.step(old_memory, inner, tuple(means))
             model.write(x, offset)
             if squares.size:
                 squares.write(self.outer.squares(new_memory), offset)
-            for old, new in zip((inner.start, *old_memory), (x, *new_memory), strict=True):
-                old[...] = new
+            for old_vector, new_vector in zip((inner.start, *old_memory), (x, *new_memory), strict=True):
+                old_vector[...] = new_vector
 
         return ChunkAccess(read, write)
 
@@ -241,7 +244,7 @@ class OuterSteps(NamedTensors):
             channel = self._get_channel()
             channel.average(self.view, access, edges)
             return channel
-        for offset, length in split_into_chunks(self.model.size):  # on a single rank the averages are the messages
+        for offset, length in split_into_chunks(self.model.size):  # On a single rank, a message is its average.
             rows = np.empty((self.outer.vectors, length), self.dtype)
             access.read(rows, offset)
             access.write(list(rows), offset)
@@ -258,7 +261,7 @@ class OuterSteps(NamedTensors):
         return channel
 
     def _average(self, vectors: tuple[Vec, ...], edges: ActiveEdges | None) -> TensorChannel | None:
-        """Replace vectors by their averages."""
+        """Replace vectors by their averages in place, and return the channel, or None on a single rank."""
         if not self.scheduler.connection:
             return None
         channel = self._get_channel()
@@ -273,7 +276,7 @@ class OuterSteps(NamedTensors):
     def _send(self, inner: Inner) -> None:
         """Start a non-blocking exchange, during which the next inner steps are taken."""
         self._prepare_message(inner)
-        self.view.judge = None  # it would overwrite tensors that the loop is training
+        self.view.judge = None  # The judge would overwrite tensors that the loop is training.
         self.scheduler.exchange(self, non_blocking=True)
 
     def _merge_in_flight(self) -> Inner:
@@ -288,12 +291,12 @@ class OuterSteps(NamedTensors):
         return inner._replace(round=self.scheduler.exchange_count)
 
     def _write(self, x: Vec, squares: Vec) -> None:
-        """Set the parameters and Adam's mean squares."""
+        """Set the parameters to ``x``, and Adam's second moments to ``squares``."""
         self.model.write(x)
         self._get_mean_squares().write(squares)
 
     def _set_memory(self, memory: Any) -> None:
-        """Store the method's memory, and derive from it what the next inner steps need."""
+        """Store the method's memory, derive the corrections and offsets from it, and reset the gradient sums."""
         import torch
 
         self.memory = memory
@@ -310,7 +313,7 @@ class OuterSteps(NamedTensors):
             ]
 
     def _get_mean_squares(self) -> FlatTensors:
-        """Return Adam's mean squares if the method averages them; raise ConfigError for an optimiser without any."""
+        """Return Adam's second moments if the method averages them; raise ConfigError for an optimiser without any."""
         tensors = self.model.tensors if self.outer.adapts else ()
         try:
             return _flatten([self.optimizer.state[tensor]["exp_avg_sq"] for tensor in tensors])

@@ -22,7 +22,7 @@ from dmtl.runtime.observers import warn
 __all__ = ["AveragedTensors", "CoupledTensors", "NamedTensors", "SharedVectors"]
 
 _ISOLATED_EXCHANGES = 10
-"""exchanges in a row without a trusted neighbour after which the user is warned"""
+"""The number of consecutive exchanges without a trusted neighbour after which the user is warned"""
 _MIN_NORM_RATIO = 0.8
 """If the first average shrinks the norm of a model below this ratio, the ranks were initialised differently."""
 _MIN_SIZE_FOR_NORM = 256
@@ -39,7 +39,7 @@ class NamedTensors(SharedTensors):
         self.judge: Judge | None = None
 
     def set_tensors(self, model: FlatTensors) -> None:
-        """Make these the tensors that are exchanged next."""
+        """Set the tensors that are exchanged next, and update the group's key and view."""
         previous_key = self.key
         self.model = model
         self.signature = model.signature
@@ -61,9 +61,9 @@ class AveragedTensors(NamedTensors):
     """A group that is replaced by its screened average."""
 
     snapshot: Vec | None = None
-    """(d,) a copy that the next exchange averages in place of the tensors, and overwrites with average minus copy"""
+    """A copy (d,) that the next exchange averages instead of the tensors, and overwrites with average minus copy."""
     checks_initialisation = False
-    """whether the next exchange warns if the ranks seem to be initialised differently"""
+    """Whether the next exchange warns if the ranks seem to be initialised differently"""
 
     def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
         """Average the tensors, or the snapshot that ``Peer.begin`` has taken."""
@@ -82,12 +82,12 @@ class AveragedTensors(NamedTensors):
         return self._average(access_vectors([snapshot], [snapshot])._replace(write=write_difference), edges)
 
     def serve(self, edges: ActiveEdges | None) -> TensorChannel | None:
-        """Average the tensors."""
+        """Replace the tensors by their screened average, and return the channel, or None on a single rank."""
         connection = self.scheduler.connection
         if not connection:
             return None
         model = self.model
-        norm_before = model.norm() if self.checks_initialisation and model.size >= _MIN_SIZE_FOR_NORM else 0.0
+        initial_norm = model.norm() if self.checks_initialisation and model.size >= _MIN_SIZE_FOR_NORM else 0.0
         self.checks_initialisation = False
         access = ChunkAccess(
             read=lambda rows, offset: model.read(rows[0], offset),
@@ -95,7 +95,7 @@ class AveragedTensors(NamedTensors):
             output_buffer=model.get_buffer,
         )
         channel = self._average(access, edges)
-        if norm_before and not connection.plan.byzantine and (ratio := model.norm() / norm_before) < _MIN_NORM_RATIO:
+        if initial_norm and not connection.plan.byzantine and (ratio := model.norm() / initial_norm) < _MIN_NORM_RATIO:
             text = (
                 f"the first average leaves {ratio:.0%} of the norm of rank {channel.view.rank}'s model: ranks seem to "
                 f"start from different weights. Call peer.agree(model) before you train."
@@ -135,9 +135,10 @@ class SharedVectors(SharedTensors):
 
 
 class CoupledTensors(NamedTensors):
-    """A group that stays the rank's own, and that a multi-task method pulls towards those of the neighbours.
+    """A tensor group that stays specific to its rank, and that a multi-task method pulls towards the neighbours.
 
-    What the loop has changed since the last exchange is the method's gradient step; see ``in_a_loop``.
+    The loop's update since the last exchange acts as the method's gradient step; see
+    ``dmtl.algorithms.coupled.in_a_loop``.
     """
 
     def __init__(
@@ -146,30 +147,30 @@ class CoupledTensors(NamedTensors):
         super().__init__(scheduler, get_tensors, f"{tag} {coupling!r}")
         self._coupling = coupling
         self.start: Vec | None = None
-        """(d,) the tensors after the last exchange; None before the first one"""
+        """The tensors (d,) after the last exchange, or None until the starting point has been recorded."""
         self.step_size = 0.0
-        """sum of the step sizes of plain gradient descent since the last exchange; 0 if unknown"""
+        """The sum of the step sizes of plain gradient descent since the last exchange, or 0 if it is unknown."""
         self._update_norm = 0.0
-        """moving average of the norms of the loop's updates"""
+        """The moving average of the norms of the loop's updates."""
         self._isolated_exchanges = 0
         self._has_warned_of_isolation = False
         self._state_key = 0
-        """key of the tensors to which ``start`` and ``_update_norm`` belong"""
+        """The key of the tensors to which ``start`` and ``_update_norm`` belong"""
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state of the group, without that of its channel."""
         start = None if self.start is None else self.start.copy()
         return {"key": self._state_key, "start": start, "step_size": self.step_size, "length": self._update_norm}
 
-    def load_state_dict(self, saved: dict[str, Any]) -> None:
+    def load_state_dict(self, saved_state: dict[str, Any]) -> None:
         """Resume from a ``state_dict``."""
-        self._state_key = int(saved["key"])
-        self.start = saved["start"]
-        self.step_size = float(saved["step_size"])
-        self._update_norm = float(saved["length"])
+        self._state_key = int(saved_state["key"])
+        self.start = saved_state["start"]
+        self.step_size = float(saved_state["step_size"])
+        self._update_norm = float(saved_state["length"])
 
     def ensure_start(self) -> None:
-        """Note the point from which the loop trains, if the tensors are new."""
+        """Record the point from which the loop trains, if the tensors are new."""
         self._get_start()
 
     def _get_start(self) -> Vec:
@@ -186,18 +187,18 @@ class CoupledTensors(NamedTensors):
         if not self.scheduler.connection:
             return None
         start = self._get_start()
-        trained = self.model.to_vector()
-        update = start - trained
+        trained_vector = self.model.to_vector()
+        update = start - trained_vector
         norm = float(np.linalg.norm(update))
         self._update_norm = (self._update_norm + norm) / 2 if self._update_norm else norm
         channel, state, step_size = self._prepare_round(start)
-        self.view.trained = trained
+        self.view.trained = trained_vector
         self.view.gradient = self._coupling.gradient(update, step_size)
-        state = channel.run_round(self._coupling.before(state, trained), edges)
+        state = channel.run_round(self._coupling.before(state, trained_vector), edges)
         self.model.write(self._coupling.model(state))
         self.view.trained = None
         self.view.gradient = None
-        self.start = self.model.to_vector()  # as the tensors have rounded it
+        self.start = self.model.to_vector()  # Read back, because the tensors may round the values.
         self.step_size = 0.0
         self._warn_if_isolated(channel, has_trained=bool(norm))
         return channel
@@ -217,6 +218,7 @@ class CoupledTensors(NamedTensors):
         self.view.judge = (lambda models: np.ones((len(models), self.view.rows))) if self.view.rows else None
 
     def _warn_if_isolated(self, channel: TensorChannel, has_trained: bool) -> None:
+        """Warn, once, if the rank has trained but trusted no neighbour in many consecutive exchanges."""
         is_isolated = has_trained and not channel.statistics.trust.any()
         self._isolated_exchanges = self._isolated_exchanges + 1 if is_isolated else 0
         if self._isolated_exchanges < _ISOLATED_EXCHANGES or self._has_warned_of_isolation or self._coupling.judges:

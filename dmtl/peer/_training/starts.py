@@ -4,12 +4,14 @@ Theory of operation
 -------------------
 Neighbours send each other an *offer*: the hash of their weights. A rank that has the same weights as at least half of
 its neighbours is *firm*: it keeps them whatever is offered, so no minority can replace a pretrained model. Every other
-rank takes the best offer nearby and passes it on: a firm one before a lone one, and then the smaller hash. After as
-many rounds as the graph's diameter all ranks have the same weights. Equal initialisations cost only the offers.
+rank takes the best offer of its neighbours and passes it on: a firm offer wins over a *lone* one (one that is not
+firm), and then the smaller hash wins. After as many rounds as the graph's diameter all ranks have the same weights.
+Equal initialisations cost only the offers.
 
 Weights are accepted only if they have the announced hash, and if each tensor could come from the same initialiser as
-the local one: equal where that is constant, else with a similar mean and standard deviation. Within these bounds a
-Byzantine rank can choose the initial weights of ranks that are not firm. To rule that out, use one seed on all ranks.
+the local one: it must be equal if the local tensor is constant, and otherwise have a similar mean and standard
+deviation. Within these bounds a Byzantine rank can choose the initial weights of ranks that are not firm. To rule that
+out, use one seed on all ranks.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ _ABSTAINS = b"\2"
 _HASH_BYTES = 16
 
 _MAX_FACTOR = 2.0
-"""factor by which the standard deviation of an offered tensor may differ from that of the local one"""
+"""The factor by which the standard deviation of an offered tensor may differ from that of the local tensor."""
 _MIN_SIZE = 32
 """Smaller tensors have no reliable standard deviation, and only their magnitude is checked."""
 
@@ -50,7 +52,7 @@ class InitialWeights(SharedTensors):
     essential = True
 
     def __init__(self, model: FlatTensors, view: TensorView, may_change: bool, tag: str = "") -> None:
-        """Unless it ``may_change``, the rank keeps its weights and offers none; names and shapes are still compared."""
+        """Without ``may_change``, the rank keeps its weights and offers none; names and shapes are still compared."""
         self._model = model
         self._may_change = may_change
         self.view = view
@@ -58,41 +60,45 @@ class InitialWeights(SharedTensors):
         self.dtype = model.dtype
         self.key = hash_key("start", tag, model.signature, model.dtype.char, model.half_precision)
         self.changed = False
-        """whether the rank has taken the weights of another one"""
+        """Whether the rank has taken the weights of another rank."""
         self.different_ranks: list[int] = []
-        """the neighbours that have other weights in the end"""
+        """The neighbours whose weights still differ after the exchange."""
 
     def exchange(self, edges: ActiveEdges | None) -> None:
-        """Take the best weights on offer, unless this rank is firm."""
+        """Adopt the best weights on offer, unless at least half of the neighbours already have this rank's weights."""
         if edges is None:
             return
         edges.resolve()
         wire = edges.handshake.wire
         ranks = edges.ranks
-        refused: set[int] = set()
-        own = _LONE + _hash_chunks(self._read_chunks()) if self._may_change else _ABSTAINS + bytes(_HASH_BYTES)
-        offers = _swap_offers(wire, ranks, own)
-        equal_count = sum(offer[1:] == own[1:] for offer in offers.values())
+        refused_ranks: set[int] = set()
+        own_offer = _LONE + _hash_chunks(self._read_chunks()) if self._may_change else _ABSTAINS + bytes(_HASH_BYTES)
+        offers = _swap_offers(wire, ranks, own_offer)
+        equal_count = sum(offer[1:] == own_offer[1:] for offer in offers.values())
         is_firm = self._may_change and 2 * equal_count >= max(len(offers), 1)
         if is_firm:
-            own = _FIRM + own[1:]
-        for _ in range(edges.handshake.hops + 1):  # one more, for a rank that has refused an offer
-            offers = _swap_offers(wire, ranks, own)
-            own = min([own, *(offer for offer in offers.values() if offer[1:] == own[1:])])
-            better = [rank for rank in offers if offers[rank] < own and rank not in refused]
+            own_offer = _FIRM + own_offer[1:]
+        for _ in range(edges.handshake.hops + 1):  # One round more is for a rank that has refused an offer.
+            offers = _swap_offers(wire, ranks, own_offer)
+            own_offer = min([own_offer, *(offer for offer in offers.values() if offer[1:] == own_offer[1:])])
+            better_ranks = [rank for rank in offers if offers[rank] < own_offer and rank not in refused_ranks]
             # A rank asks only one neighbour, or it would need memory for the tensors of all.
-            best = min(better, key=offers.__getitem__, default=None) if self._may_change and not is_firm else None
-            weights = self._transfer(wire, ranks, best)
-            if best is None:
+            best_rank = (
+                min(better_ranks, key=offers.__getitem__, default=None) if self._may_change and not is_firm else None
+            )
+            weights = self._transfer(wire, ranks, best_rank)
+            if best_rank is None:
                 continue
-            if _hash_chunks([weights]) == offers[best][1:] and self._is_plausible(weights):
-                own = offers[best]
+            if _hash_chunks([weights]) == offers[best_rank][1:] and self._is_plausible(weights):
+                own_offer = offers[best_rank]
                 self.changed = True
                 self._model.write(weights)
             else:
-                refused.update(rank for rank in offers if offers[rank] == offers[best])
-        offers = _swap_offers(wire, ranks, own)
-        self.different_ranks = [rank for rank, offer in offers.items() if self._may_change and offer[1:] != own[1:]]
+                refused_ranks.update(rank for rank in offers if offers[rank] == offers[best_rank])
+        offers = _swap_offers(wire, ranks, own_offer)
+        self.different_ranks = [
+            rank for rank, offer in offers.items() if self._may_change and offer[1:] != own_offer[1:]
+        ]
 
     def warn_if_different(self, rank: int) -> None:
         """Warn if the agreement has failed with a neighbour."""
@@ -108,7 +114,7 @@ class InitialWeights(SharedTensors):
             yield self._model.read(np.empty(length, self.dtype), offset)
 
     def _transfer(self, wire: Wire, ranks: Sequence[int], source: int | None) -> Vec:
-        """Send the weights to the neighbours that ask for them, and return those of ``source``; empty for None."""
+        """Send the weights to the neighbours that ask, and return the weights of ``source`` (empty if it is None)."""
         for rank in ranks:
             wire.post([rank], np.array([rank == source], np.uint8))
         requests = {rank: np.zeros(1, np.uint8) for rank in ranks}
@@ -123,31 +129,31 @@ class InitialWeights(SharedTensors):
     def _is_plausible(self, weights: Vec) -> bool:
         """Return whether each offered tensor could come from the same initialiser as the local one."""
         offset = 0
-        largest = max(float(abs(chunk).max()) for chunk in self._read_chunks())
+        max_magnitude = max(float(abs(chunk).max()) for chunk in self._read_chunks())
         for _, shape in self.signature:
-            offered = weights[offset : offset + prod(shape)]
-            own = self._model.read(np.empty_like(offered), offset)
-            offset += len(offered)
-            if len(own) > 1 and (own == own[0]).all():
-                fits = (offered == own[0]).all()
-            elif len(own) < _MIN_SIZE:
-                fits = (abs(offered) <= 2 * _MAX_FACTOR * largest).all()
+            offered_values = weights[offset : offset + prod(shape)]
+            local_values = self._model.read(np.empty_like(offered_values), offset)
+            offset += len(offered_values)
+            if len(local_values) > 1 and (local_values == local_values[0]).all():
+                is_similar = (offered_values == local_values[0]).all()
+            elif len(local_values) < _MIN_SIZE:
+                is_similar = (abs(offered_values) <= 2 * _MAX_FACTOR * max_magnitude).all()
             else:
-                deviation = own.std()
-                fits = abs(offered.mean() - own.mean()) <= deviation * 6 / sqrt(len(own))
-                fits &= deviation / _MAX_FACTOR <= offered.std() <= deviation * _MAX_FACTOR
-                fits &= abs(offered).max() <= 2 * _MAX_FACTOR * abs(own).max()
-            if not fits:
+                deviation = local_values.std()
+                is_similar = abs(offered_values.mean() - local_values.mean()) <= deviation * 6 / sqrt(len(local_values))
+                is_similar &= deviation / _MAX_FACTOR <= offered_values.std() <= deviation * _MAX_FACTOR
+                is_similar &= abs(offered_values).max() <= 2 * _MAX_FACTOR * abs(local_values).max()
+            if not is_similar:
                 return False
         return True
 
 
-def _swap_offers(wire: Wire, ranks: Sequence[int], own: bytes) -> dict[int, bytes]:
-    """Send this rank's offer, and return those of the neighbours that do not abstain."""
-    buffers = {rank: np.empty(len(own), np.uint8) for rank in ranks}
-    wire.post(ranks, np.frombuffer(own, np.uint8))
+def _swap_offers(wire: Wire, ranks: Sequence[int], own_offer: bytes) -> dict[int, bytes]:
+    """Send this rank's offer, and return the offers of the neighbours that do not abstain."""
+    buffers = {rank: np.empty(len(own_offer), np.uint8) for rank in ranks}
+    wire.post(ranks, np.frombuffer(own_offer, np.uint8))
     lengths = wire.collect(buffers)
-    offers = {rank: buffers[rank].tobytes() for rank in sorted(lengths) if lengths[rank] == len(own)}
+    offers = {rank: buffers[rank].tobytes() for rank in sorted(lengths) if lengths[rank] == len(own_offer)}
     return {rank: offer for rank, offer in offers.items() if offer[:1] < _ABSTAINS}
 
 

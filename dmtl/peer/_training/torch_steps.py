@@ -17,17 +17,17 @@ def unwrap_optimizer(optimizer: Any) -> Any:
 
     Raises ConfigError if there is none.
     """
-    given_type = type(optimizer).__name__
+    type_name = type(optimizer).__name__
     while True:
         if hasattr(optimizer, "optimizer"):
             optimizer = optimizer.optimizer
         elif _accepts_hooks(optimizer):
             return optimizer
-        elif len(inner := _find_inner_optimizers(optimizer)) == 1:
-            optimizer = inner[0]
+        elif len(inner_optimizers := _find_inner_optimizers(optimizer)) == 1:
+            optimizer = inner_optimizers[0]
         else:
             raise ConfigError(
-                f"optimizer is {given_type}, which neither is nor wraps one optimiser of torch.optim. Give such an "
+                f"optimizer is {type_name}, which neither is nor wraps one optimiser of torch.optim. Give such an "
                 f"optimiser, or call peer.average(model) in your loop."
             )
 
@@ -43,7 +43,7 @@ def _find_inner_optimizers(wrapper: Any) -> list[Any]:
 
 
 class StepListener:
-    """Calls two functions before and after each step of an optimiser.
+    """A listener that calls one function before each step of an optimiser, and another after it.
 
     PyTorch runs an optimiser's hooks in the ``step`` of every class that has been instantiated, so they run twice for a
     subclass that calls ``super().step()``. Only the outermost call counts here. An optimiser that delegates to another
@@ -57,11 +57,15 @@ class StepListener:
         self._after_step = after_step
         self._depth = 0
         self._outermost_step: FrameType | None = None
-        delegates = [inner for inner in _find_inner_optimizers(optimizer) if _has_same_parameters(inner, optimizer)]
-        untraced: Callable[..., Any] = torch.compiler.disable  # the hooks use NumPy and the network
-        for stepping in (optimizer, *delegates):
-            stepping.register_step_pre_hook(untraced(self._enter))
-            stepping.register_step_post_hook(untraced(self._exit))
+        delegates = [
+            inner_optimizer
+            for inner_optimizer in _find_inner_optimizers(optimizer)
+            if _has_same_parameters(inner_optimizer, optimizer)
+        ]
+        disable_tracing: Callable[..., Any] = torch.compiler.disable  # The hooks use NumPy and the network.
+        for hooked_optimizer in (optimizer, *delegates):
+            hooked_optimizer.register_step_pre_hook(disable_tracing(self._enter))
+            hooked_optimizer.register_step_post_hook(disable_tracing(self._exit))
 
     def _enter(self, *_: Any) -> None:
         # A step that raises an exception runs no post-hook, so the depth alone cannot be trusted.
@@ -79,11 +83,11 @@ class StepListener:
             self._after_step()
 
 
-def _has_same_parameters(inner: Any, outer: Any) -> bool:
+def _has_same_parameters(inner_optimizer: Any, outer_optimizer: Any) -> bool:
     def collect_ids(optimizer: Any) -> set[int]:
         return {id(tensor) for group in optimizer.param_groups for tensor in group["params"]}
 
-    return _accepts_hooks(inner) and collect_ids(inner) == collect_ids(outer)
+    return _accepts_hooks(inner_optimizer) and collect_ids(inner_optimizer) == collect_ids(outer_optimizer)
 
 
 def _find_calling_step() -> FrameType | None:
@@ -94,8 +98,9 @@ def _find_calling_step() -> FrameType | None:
     return frame
 
 
-def _is_running(step: FrameType | None) -> bool:
+def _is_running(step_frame: FrameType | None) -> bool:
+    """Return whether the frame of a ``step_frame`` call is still on the call stack."""
     frame: FrameType | None = sys._getframe()
-    while frame and frame is not step:
+    while frame and frame is not step_frame:
         frame = frame.f_back
     return frame is not None
