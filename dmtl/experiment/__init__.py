@@ -1,1 +1,1 @@
-"""From settings to a checked plan: create every component, and refuse incompatible ones before round 0."""
+"""Turn a configuration into a checked plan: create all components, and refuse incompatible ones before round 0."""

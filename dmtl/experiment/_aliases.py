@@ -1,8 +1,9 @@
 """The names that papers and other libraries give to dmtl's components, in one table.
 
-An alias is only a way to write a component: a run stores the component's own name, and says what it has made of the
-alias. Where the two are not the same thing, the row has the difference, and the run prints that too. A name whose
-component dmtl lacks never runs another one. Capitals, hyphens, underscores and spaces do not matter.
+An alias is only another spelling of a component: a run stores dmtl's name, and reports how it has translated the alias.
+If the two are not exactly the same, the table describes the difference, and the run prints that too. The name of a
+component that dmtl lacks is an error, and never runs a substitute. Capitals, hyphens, underscores and spaces do not
+matter.
 
 The names of ByzFL and Blades are those of their classes. ``docs/site/papers.py`` writes the table into the manual.
 """
@@ -17,15 +18,15 @@ __all__ = ["ABSENT", "ALIASES", "Alias", "describe_absent", "find_alias", "simpl
 
 
 class Alias(NamedTuple):
-    """Other names of one component."""
+    """A row of the table, which gives the alternative names of one component."""
 
     kind: str
     names: str
-    """They are separated by spaces."""
+    """The alternative names, separated by spaces."""
     component: str
-    """Its name in dmtl, with any settings that the other names imply."""
+    """The component's name in dmtl, with any settings that the alternative names imply."""
     difference: str = ""
-    """How it differs from what the other names stand for, in whole sentences."""
+    """Whole sentences on how dmtl's component differs from the original that has these names."""
     screen: str = ""
     """The screen that is part of a method with these names."""
 
@@ -122,7 +123,7 @@ ABSENT = (
     Alias("data", "HAR UCI-HAR", "wisdm", _OWN_COPY),
     Alias("data", "Vehicle SensIT", "landmine", _OWN_COPY),
 )
-"""Well-known names of what dmtl does not have, each with a component of a similar purpose."""
+"""The names of well-known components that dmtl lacks, each with one of dmtl's components that has a similar purpose."""
 
 
 def simplify(name: str) -> str:
@@ -130,9 +131,14 @@ def simplify(name: str) -> str:
     return re.sub(r"[-_ ]", "", name.lower()).replace("centered", "centred").replace("ize", "ise")
 
 
-def find_alias(kind: str, name: str, own_names: Iterable[str]) -> Alias | None:
-    """Return the row of a name, or a row for another spelling of one of dmtl's ``own_names`` of that kind."""
-    return _find_row([*ALIASES, *(Alias(kind, own, own) for own in own_names)], kind, name)
+def find_alias(kind: str, name: str, builtin_names: Iterable[str]) -> Alias | None:
+    """Return the table row of an alias, or None if ``name`` is not an alias.
+
+    Another spelling of one of ``builtin_names``, which are dmtl's names of that kind, counts as an alias too.
+    """
+    return _find_row(
+        [*ALIASES, *(Alias(kind, builtin_name, builtin_name) for builtin_name in builtin_names)], kind, name
+    )
 
 
 def describe_absent(kind: str, name: str) -> str:
@@ -145,5 +151,5 @@ def describe_absent(kind: str, name: str) -> str:
 
 
 def _find_row(rows: Iterable[Alias], kind: str, name: str) -> Alias | None:
-    wanted = simplify(name)
-    return next((row for row in rows if row.kind == kind and wanted in map(simplify, row.names.split())), None)
+    normalised_name = simplify(name)
+    return next((row for row in rows if row.kind == kind and normalised_name in map(simplify, row.names.split())), None)

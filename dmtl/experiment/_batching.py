@@ -1,4 +1,4 @@
-"""The switch and the log of batching, which computes for many ranks of one process at once.
+"""Switch batching on or off, and log its failures. Batching computes for many ranks of one process at once.
 
 Batching only saves time. Whenever a batched computation raises an exception, the caller logs it here and repeats the
 work rank by rank, where a real error is raised again. The environment variable ``DMTL_BATCHING`` is ``on``, ``off`` or
@@ -34,13 +34,13 @@ def _read_mode() -> str:
 
 
 def batching_enabled() -> bool:
-    """Return whether batching is switched on. Raises ConfigError for an invalid value of the variable."""
+    """Return whether batching is switched on. Raises ConfigError for an invalid ``DMTL_BATCHING``."""
     return _read_mode() != "off"
 
 
 @contextmanager
 def collect_fallbacks() -> Iterator[list[str]]:
-    """Yield a list that receives a line for each fallback that is logged meanwhile."""
+    """Yield a list that receives a line for each fallback that is logged inside the ``with`` block."""
     lines: list[str] = []
     token = _collected.set(lines)
     try:
@@ -52,10 +52,16 @@ def collect_fallbacks() -> Iterator[list[str]]:
 def log_fallback(work: str, reason: Exception | str) -> None:
     """Log that some work is not batched. An exception other than BatchError is unexpected, so its traceback follows."""
     level = logging.WARNING if _read_mode() == "verbose" else logging.INFO
-    unexpected = reason if isinstance(reason, Exception) and not isinstance(reason, BatchError) else None
-    _logger.log(level, "dmtl: not batching %s: %s", work, repr(reason) if unexpected else reason, exc_info=unexpected)
+    unexpected_error = reason if isinstance(reason, Exception) and not isinstance(reason, BatchError) else None
+    _logger.log(
+        level,
+        "dmtl: not batching %s: %s",
+        work,
+        repr(reason) if unexpected_error else reason,
+        exc_info=unexpected_error,
+    )
     if (lines := _collected.get()) is not None:
-        lines.append(f"{work}: {f'its code cannot run on batched arrays ({reason!r})' if unexpected else reason}")
+        lines.append(f"{work}: {f'its code cannot run on batched arrays ({reason!r})' if unexpected_error else reason}")
 
 
 FALLBACK_LISTENERS.append(log_fallback)

@@ -1,4 +1,4 @@
-"""Caches for what a plan computes on first use."""
+"""Caches for the values that a plan computes on first use."""
 
 from __future__ import annotations
 
@@ -17,26 +17,29 @@ T = TypeVar("T")
 
 
 def once(function: Callable[[S], T]) -> Callable[[S], T]:
-    """Keep the result of a function in its one argument, like ``cached_property``. It suits collective calls."""
+    """Decorate a function of one argument so that it runs once for each object, which then stores the result.
+
+    This resembles ``cached_property``, but the call stays visible, which suits collective calls.
+    """
     key = f"_result_of_{function.__name__}"
 
     @wraps(function)
-    def cached(owner: S) -> T:
-        known: dict[str, T] = vars(owner)
-        if key not in known:
-            known[key] = function(owner)
-        return known[key]
+    def call_once(owner: S) -> T:
+        attributes: dict[str, T] = vars(owner)
+        if key not in attributes:
+            attributes[key] = function(owner)
+        return attributes[key]
 
-    return cached
+    return call_once
 
 
 class BatchedCache(Generic[T]):
-    """A pure function of a rank. The first call for a block of ranks computes the values of the whole block.
+    """A pure function of a rank, whose first call within a block of ranks computes the values of the whole block.
 
-    ``compute_one`` is the reference. It answers if ``compute_many`` fails or omits a rank, and when a rank asks a
-    second time. An error is therefore raised for the rank that causes it, with the usual message.
+    ``compute_one`` is the reference implementation. It is used if ``compute_many`` fails or omits a rank, and when a
+    rank is requested a second time. An error is therefore raised for the rank that causes it, with the usual message.
 
-    ``ranks`` are those that will ask, in ascending order, and each block has ``block_size`` of them.
+    ``ranks`` lists the ranks that will be requested, in ascending order, and each block has ``block_size`` of them.
     """
 
     def __init__(
@@ -60,6 +63,7 @@ class BatchedCache(Generic[T]):
         return self._values.pop(rank) if rank in self._values else self._compute_one(rank)
 
     def _compute_block_of(self, rank: int) -> None:
+        """Compute and store the values of the block that contains ``rank``, unless it is too small or was tried."""
         start = bisect_left(self._ranks, rank) // self._block_size * self._block_size
         block = self._ranks[start : start + self._block_size]
         if start in self._tried_blocks or len(block) < FEWEST or rank not in block:

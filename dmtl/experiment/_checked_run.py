@@ -1,8 +1,8 @@
-"""The class ``Plan``: a checked run, which creates its nodes. ``plan`` has the planner that makes it.
+"""The class ``Plan``, a checked run that creates its nodes. The planner that makes it is in the module ``plan``.
 
 ``Plan`` delegates to three private modules: ``_rank_tasks`` builds tasks and gathers statistics about them,
-``_tuning_grid`` defines the variants of ``--tune``, and ``_hashes`` identifies the run. Its public methods are promised
-to users, so what only dmtl needs of a plan are functions of this module.
+``_tuning_grid`` defines the variants of ``--tune``, and ``_hashes`` identifies the run. The public methods of ``Plan``
+are a stable API, so operations that only dmtl needs are functions of this module.
 
 Statistics of other ranks are gathered on first use. In a job of several processes that is a collective call, so
 ``Plan.agree`` makes all these calls at once, before any process creates a node.
@@ -82,7 +82,7 @@ class Plan:
     method : Method
         The method as configured. Its strengths may still be relative to the data.
     algorithm : Algorithm
-        The method bound to this graph. Use it only for what does not depend on strengths.
+        The method bound to this graph. Use it only for properties that do not depend on strengths.
     screen : Screen
         The robust aggregation rule.
     byzantine : mapping of int to Byzantine
@@ -112,17 +112,17 @@ class Plan:
     last_third : int, default=0
         The round from which the losses should have converged, if dmtl chose a fixed number of rounds; else 0.
     own : OwnRanks, optional
-        The ranks for which this process answers in collective calls.
+        The ranks whose values this process contributes to collective calls.
     notes : tuple of str, default=()
-        What the planner has decided for the user, such as the choice of ``auto``.
+        Sentences on the planner's decisions, such as the choice of ``auto``.
     setup : callable, optional
         The method's own step before round 0. It returns the algorithms of the ranks that run a dishonest form of it.
     inferences : tuple of str, default=()
-        Those of the `notes` that say what became of a name from a paper, or of a setting that was left open.
+        The subset of `notes` that explains how an alias was translated, or how an unstated setting was filled in.
     guarantee : str, default=""
-        What bounds the influence of Byzantine ranks over the whole run.
+        The mechanism that bounds the influence of Byzantine ranks over the whole run.
     weakness : str, default=""
-        Why nothing does. Both are empty for a run that has neither Byzantine ranks nor ``screen="auto"``.
+        The reason why there is no `guarantee`. Both are empty without Byzantine ranks and ``screen="auto"``.
     request : Config, optional
         The configuration as the user has given it.
     decisions : tuple, default=()
@@ -205,17 +205,17 @@ class Plan:
         return self.own.answers() if self.own else b""
 
     def agree(self) -> None:
-        """Gather what this process must know about the data of the others. All processes call it together."""
+        """Gather the statistics that this process needs of other processes' data. All processes call it together."""
         if self.seat:
             self.settle()
 
     def settle(self) -> None:
-        """Compute what all nodes share: hashes, scales, step sizes and strengths. With `seat` it is collective."""
+        """Compute the shared hashes, scales, step sizes and strengths. With several processes it is collective."""
         hash_data(self)
         variants = [self]
         if self.config.tune:
             variants += [self._variant(indices, final) for final in (False, True) for indices in self._grid.all_indices]
-        # The `algorithm` of a central method is no Algorithm, and has no step size.
+        # The `algorithm` of a central method is not an Algorithm, and has no step size.
         has_common_step = isinstance(self.algorithm, Algorithm) and self.algorithm.common_step
         for variant in variants:
             variant._data.agree()
@@ -254,7 +254,7 @@ class Plan:
 
     @property
     def steps_jointly(self) -> bool:
-        """Whether all nodes of a process take their rounds at once, so that none can be driven by itself."""
+        """Whether all nodes of a process are stepped together, so that a single node cannot be run by itself."""
         return isinstance(self.algorithm, Algorithm) and self.algorithm._joint_rounds() is not None
 
     def label(self, rank: int) -> str:
@@ -288,7 +288,7 @@ class Plan:
         return self._data.dataset(rank)
 
     def scaling(self, rank: int) -> tuple[Scale, Vec | None]:
-        """Return how a rank preprocesses its features.
+        """Return the scale and the imputed values with which a rank preprocesses its features.
 
         Parameters
         ----------
@@ -305,7 +305,7 @@ class Plan:
         return self._final._data.scaling(rank)
 
     def units(self, rank: int) -> tuple[float, float]:
-        """Return how a rank scales its targets: its model predicts ``(y - level) / unit``.
+        """Return the offset and unit of a rank's targets. Its model predicts ``(y - level) / unit``.
 
         Parameters
         ----------
@@ -322,7 +322,7 @@ class Plan:
         return self._final._data.units(rank)
 
     def data_warnings(self) -> list[str]:
-        """Return warnings about the user's columns, such as other units. Call `agree` first.
+        """Return warnings about the user's columns, such as inconsistent units. Call `agree` first.
 
         Returns
         -------
@@ -332,7 +332,7 @@ class Plan:
         return self._final._data.warnings()
 
     def private_notes(self, ranks: Sequence[int]) -> list[str]:
-        """Return the notes that only certain sites may read, such as what they withhold from the others.
+        """Return the notes that only the sites of these ranks may read, such as notes on withheld statistics.
 
         Parameters
         ----------
@@ -421,15 +421,16 @@ class Plan:
 
     @property
     def _data(self) -> Datasets:
+        """The preprocessed data of all ranks, which are cached for each held-out fraction."""
         datasets = self._cache.datasets
         held_out = self.config.held_out
         if held_out not in datasets:
-            centred = isinstance(self.task, Rescalable) and self.task.centred
+            can_centre_targets = isinstance(self.task, Rescalable) and self.task.centred
             transforms = (self.byzantine, self.shift, self.features)
-            # Drawing the halves takes time, and the mixed model never asks for them.
+            # Drawing the halves takes time, and the mixed model never uses them.
             has_halves = self.method._sharing is not Sharing.SEALED_SUMMARIES or bool(self.byzantine)
             datasets[held_out] = Datasets(
-                self.config, self.pool, self.rows, *transforms, self.own, self.apart, centred, has_halves
+                self.config, self.pool, self.rows, *transforms, self.own, self.apart, can_centre_targets, has_halves
             )
         return datasets[held_out]
 
@@ -439,7 +440,8 @@ class Plan:
 
     @once
     def _resolve_strengths(self) -> Method:
-        if self.setup:  # Gradients that are shown before the seals could be echoed, so they travel in sealed records.
+        """Return the method with its relative strengths converted to numbers. The first call may be collective."""
+        if self.setup:  # An attacker could copy gradients that are sent before the seals, so sealed records carry them.
             return self.method
         return self._tasks.resolve_strengths(self.method, self.info.members)
 
@@ -451,40 +453,41 @@ class Plan:
     @cached_property
     def _factory(self) -> NodeFactory:
         method = self.absolute_method
-        forgers = self._set_up_method()
+        dishonest_algorithms = self._set_up_method()
         return NodeFactory(
             self.config,
             self.info,
             self.algorithm if method is self.method else on_graph(method, self.config, self.info),
             self.screen,
-            {rank: None if rank in forgers else one.attack for rank, one in self.byzantine.items()},
+            {rank: None if rank in dishonest_algorithms else faults.attack for rank, faults in self.byzantine.items()},
             self.conditions,
             self.changing,
             self.compressor,
             cache(lambda rank: as_shared(self._tasks.get(rank), self.config)),
             lambda: self._tasks.gather_lipschitz_constants(self.method),
-            forgers,
+            dishonest_algorithms,
             self._cache.local_fits,
         )
 
     def _add_tuning(self, rank: int, final_method: Algorithm[Any], final_task: Task) -> Algorithm[Any]:
+        """Wrap a rank's final method in the algorithm that runs the trials of ``--tune`` first."""
         from dmtl.experiment._tuning_folds import make_fold_builder
 
         has_folds = self._grid.folds > 1
         build_fold = make_fold_builder(self._final._data.dataset(rank), self.config, rank) if has_folds else None
 
         @cache
-        def choose(indices: Indices, final: bool) -> wrappers.Choice:
-            if build_fold and not final:
-                variant = self._variant(indices[:-1], final)
+        def make_choice(indices: Indices, is_final: bool) -> wrappers.Choice:
+            if build_fold and not is_final:
+                variant = self._variant(indices[:-1], is_final)
                 task = build_fold(variant.task, indices[-1])
             else:
-                variant = self._variant(indices, final)
+                variant = self._variant(indices, is_final)
                 task = variant._tasks.get(rank)
-            method = variant._factory.method(rank, task, variant._tasks.is_stochastic(task), trial=not final)
+            method = variant._factory.method(rank, task, variant._tasks.is_stochastic(task), trial=not is_final)
             return wrappers.Choice(method, task)
 
-        return self._grid.add_trials(final_method, final_task, choose, lambda: self._final._factory.reach)
+        return self._grid.add_trials(final_method, final_task, make_choice, lambda: self._final._factory.reach)
 
     @cached_property
     def _grid(self) -> TuningGrid:
@@ -497,8 +500,8 @@ class Plan:
         """A cached function that returns the plan of a point of the tuning grid, as a trial or as the final run."""
 
         @cache
-        def make_variant(indices: Indices, final: bool) -> Plan:
-            config, method, task = self._grid.configure(indices, final)
+        def make_variant(indices: Indices, is_final: bool) -> Plan:
+            config, method, task = self._grid.configure(indices, is_final)
             algorithm = on_graph(method, self.config, self.info)
             return vary(self, config=config, method=method, task=task, algorithm=algorithm)
 
@@ -506,25 +509,28 @@ class Plan:
 
     @property
     def _final(self) -> Plan:
-        """The run that produces the models. With ``--tune`` it is a variant on all training rows."""
+        """The plan of the run that produces the models. With ``--tune`` it is a variant on all training rows."""
         return self._variant(self._grid.first_indices, True) if self.config.tune else self
 
 
 def vary(plan: Plan, **changes: Any) -> Plan:
-    """Return a copy of a plan with some fields changed, which shares its cache."""
-    changed = replace(plan, **changes)
-    vars(changed)["_cache"] = plan._cache
-    return changed
+    """Return a copy of a plan with some fields changed. The copy shares the plan's cache."""
+    new_plan = replace(plan, **changes)
+    vars(new_plan)["_cache"] = plan._cache
+    return new_plan
 
 
 def settings_of(plan: Plan) -> Settings:
-    """Return the request and the decisions of a plan."""
+    """Return the decision log of a plan, which holds the user's request and the planner's decisions."""
     return Settings(plan.request or plan.config, plan.config, plan.decisions)
 
 
-def with_settings(plan: Plan, settings: Settings, **changes: Any) -> Plan:
-    """Return a copy of a plan with further decisions, and perhaps other ``changes``. It shares the plan's cache."""
-    return vary(plan, config=settings.config, decisions=settings.decisions, **changes)
+def with_settings(plan: Plan, log: Settings, **changes: Any) -> Plan:
+    """Return a copy of a plan with the configuration and decisions of a log, and any further ``changes``.
+
+    The copy shares the plan's cache.
+    """
+    return vary(plan, config=log.config, decisions=log.decisions, **changes)
 
 
 @once
@@ -532,14 +538,14 @@ def hash_data(plan: Plan) -> str:
     """Compute ``Plan.data_identity``. It is collective if the processes have read different rows."""
     # `apart` must not decide this: the hash may not depend on how the ranks are divided among processes.
     if isinstance(plan.task, GivenTasks) or (source := make("data", plan.config.data)).own or source.splits:
-        rows = "".join(plan._data.digests())
+        rows_hash = "".join(plan._data.digests())
     else:
-        rows = plan._data.hash_roughly()
-    return hash_inputs(plan.config, rough_text(plan.topology.text), rows)
+        rows_hash = plan._data.hash_roughly()
+    return hash_inputs(plan.config, rough_text(plan.topology.text), rows_hash)
 
 
 def datasets_of(plan: Plan, final: bool = False) -> Datasets:
-    """Return the data of a plan's ranks. With ``final`` they are those of the run that follows ``--tune``."""
+    """Return the data of a plan's ranks, or with ``final`` the data of the final run after ``--tune``."""
     return (plan._final if final else plan)._data
 
 
@@ -549,16 +555,16 @@ def tasks_of(plan: Plan) -> RankTasks:
 
 
 def count_tuning_rounds(plan: Plan) -> int:
-    """Return the rounds of all trials of ``--tune``, in a run whose trials have a fixed length."""
+    """Return the total number of rounds of all trials of ``--tune``, in a run whose trials have a fixed length."""
     return plan._grid.total_rounds if plan.config.tune else 0
 
 
 def choose_rounds(plan: Plan) -> tuple[int, int]:
-    """Return the rounds for tuning and for training, in a run that has neither a length nor a stopping criterion."""
+    """Return the numbers of tuning rounds and training rounds for a run without a length or stopping criterion."""
     if not (plan.config.agreement == "robust" and plan.byzantine):
         return 0, plan.config.rounds
 
-    def gather(sampled: range) -> list[float]:
-        return plan._final._tasks.gather_rounds_needed(sampled, distributed=bool(plan.seat))
+    def gather_step_counts(sampled_ranks: range) -> list[float]:
+        return plan._final._tasks.gather_rounds_needed(sampled_ranks, distributed=bool(plan.seat))
 
-    return count_tuning_rounds(plan), agreed_rounds(plan.method, plan.topology.size, gather)
+    return count_tuning_rounds(plan), agreed_rounds(plan.method, plan.topology.size, gather_step_counts)

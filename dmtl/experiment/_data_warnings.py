@@ -1,4 +1,4 @@
-"""Warnings that name columns and tasks, from the statistics that all ranks have told each other."""
+"""Warnings about missing values and inconsistent units in columns, from the statistics that all ranks exchange."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from dmtl.data.sparse import is_sparse
 __all__ = ["column_name", "warn_of_gaps", "warn_of_scales"]
 
 _MOST = 5
-"""The most columns that get a warning of one kind."""
+"""The maximum number of columns that get a warning of one kind."""
 _TOO_LARGE = 100.0
 _TOO_SMALL = 1e-4
-"""A task whose values of a column spread by so many common deviations is on another scale."""
+"""A task's column is on another scale if its spread, in common standard deviations, lies outside these two limits."""
 _GAP = 5.0
-"""Other units leave a gap of this factor between the spreads of tasks. Those of a skewed column merely thin out."""
+"""Different units cause a jump by this factor in the sorted spreads of the tasks, whereas skewness causes none."""
 
 
 def column_name(pool: Pool, feature: int) -> str:
@@ -35,53 +35,58 @@ def column_name(pool: Pool, feature: int) -> str:
     return next((column for column in pool.schema.categories if name.startswith(f"{column}=")), name)
 
 
-def warn_of_gaps(pool: Pool, tasks: Sequence[str], known: Sequence[KnownValues]) -> list[str]:
-    """Return a warning for each column of which some tasks have no value, or too few to tell their mean."""
-    lacking = np.array([values.count == 0 for values in known])
+def warn_of_gaps(pool: Pool, task_names: Sequence[str], observed_values: Sequence[KnownValues]) -> list[str]:
+    """Return a warning for each column of which some tasks have no value, or too few to disclose their mean."""
+    lacks_values = np.array([values.count == 0 for values in observed_values])
     if pool.min_count > 1:
-        lacking[lacking.all(axis=1)] = False  # these sites are too small to tell anything
-    fault = "no value" if pool.min_count == 1 else f"fewer than {pool.min_count} values"
+        lacks_values[lacks_values.all(axis=1)] = False  # These sites are too small to disclose anything.
+    shortage = "no value" if pool.min_count == 1 else f"fewer than {pool.min_count} values"
     return [
-        f"the column {column!r} has {fault} in the training rows of {names}, so the common mean fills the gaps there."
-        for column, names in _by_column(pool, tasks, lacking).items()
+        f"the column {column!r} has {shortage} in the training rows of {names}, "
+        "so the common mean fills the gaps there."
+        for column, names in _by_column(pool, task_names, lacks_values).items()
     ]
 
 
-def warn_of_scales(pool: Pool, tasks: Sequence[str], statistics: Sequence[Statistics], scale: Scale) -> list[str]:
-    """Return a warning for each column that is on another scale in some tasks, and one if nobody has told a scale."""
-    if len(scale.mean) and all(np.isnan(rank.mean).all() for rank in statistics):
+def warn_of_scales(pool: Pool, task_names: Sequence[str], statistics: Sequence[Statistics], scale: Scale) -> list[str]:
+    """Return a warning for each column whose scale differs in some tasks, or one if no site has disclosed a scale."""
+    if len(scale.mean) and all(np.isnan(moments.mean).all() for moments in statistics):
         return [
             f"no site has {pool.min_count} training rows, so features and targets are not standardised. "
             f"Scale them yourself{advise('data.min_count', None, ', or lower {}')}."
         ]
-    off_scale = np.empty((len(statistics), len(scale.mean)), np.bool_)
+    is_off_scale = np.empty((len(statistics), len(scale.mean)), np.bool_)
     for block in divide_features(statistics):
-        off_scale[:, block] = _find_other_scales(pool, statistics, scale, block)
+        is_off_scale[:, block] = _find_other_scales(pool, statistics, scale, block)
     return [
         f"the column {column!r} is on another scale in {names} than in the other tasks. Check its units."
-        for column, names in _by_column(pool, tasks, off_scale).items()
+        for column, names in _by_column(pool, task_names, is_off_scale).items()
     ]
 
 
 def _find_other_scales(pool: Pool, statistics: Sequence[Statistics], scale: Scale, block: slice) -> Mask:
-    """Mark the features of a ``block`` that are on another scale than in most tasks, with a row for each task."""
+    """Return a mask (tasks, features) of the features in ``block`` whose scale differs from that of most tasks."""
     ratios = deviation_ratios(statistics, scale, block)
-    varies = np.array([np.sqrt(np.abs(rank.variance[block])) > bound_rounding(rank.mean[block]) for rank in statistics])
-    ascending = np.sort(np.fmax(ratios, 1.0), axis=0)
-    above_gap = np.where(ascending[1:] > _GAP * ascending[:-1], ascending[1:], np.inf).min(axis=0, initial=np.inf)
-    is_large = (ratios > _TOO_LARGE) & (ratios >= above_gap)
-    off_scale: Mask = np.isfinite(ratios) & (is_large | (varies & (ratios > 0) & (ratios < _TOO_SMALL)))
+    is_varying = np.array(
+        [np.sqrt(np.abs(moments.variance[block])) > bound_rounding(moments.mean[block]) for moments in statistics]
+    )
+    sorted_ratios = np.sort(np.fmax(ratios, 1.0), axis=0)
+    first_outlying_ratio = np.where(sorted_ratios[1:] > _GAP * sorted_ratios[:-1], sorted_ratios[1:], np.inf).min(
+        axis=0, initial=np.inf
+    )
+    is_large = (ratios > _TOO_LARGE) & (ratios >= first_outlying_ratio)
+    is_off_scale: Mask = np.isfinite(ratios) & (is_large | (is_varying & (ratios > 0) & (ratios < _TOO_SMALL)))
     if is_sparse(pool.x):  # The few entries of a rare feature say nothing about its units.
-        off_scale &= varies.all(axis=0)
-    return off_scale
+        is_off_scale &= is_varying.all(axis=0)
+    return is_off_scale
 
 
-def _by_column(pool: Pool, tasks: Sequence[str], concerned: Mask) -> dict[str, str]:
-    """Return the first columns with a mark in ``concerned`` (tasks, features), and the names of their marked tasks."""
-    names: dict[str, str] = {}
-    for feature in np.flatnonzero(concerned.any(axis=0)).tolist():
-        if len(names) == _MOST:
+def _by_column(pool: Pool, task_names: Sequence[str], is_affected: Mask) -> dict[str, str]:
+    """Map the first few columns marked in ``is_affected`` (tasks, features) to the names of their marked tasks."""
+    tasks_by_column: dict[str, str] = {}
+    for feature in np.flatnonzero(is_affected.any(axis=0)).tolist():
+        if len(tasks_by_column) == _MOST:
             break
-        marked = [tasks[rank] for rank in np.flatnonzero(concerned[:, feature]).tolist()]
-        names.setdefault(column_name(pool, feature), list_names(marked))
-    return names
+        affected_tasks = [task_names[rank] for rank in np.flatnonzero(is_affected[:, feature]).tolist()]
+        tasks_by_column.setdefault(column_name(pool, feature), list_names(affected_tasks))
+    return tasks_by_column

@@ -1,4 +1,4 @@
-"""The finished run that ``--start-from`` names: how it read its rows, and the models at which the tasks begin."""
+"""The finished run that ``--start-from`` names, which gives a new run its preprocessing and initial models."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = ["EarlierRun"]
 
 
 class EarlierRun:
-    """The models in a run folder. A site's folder may hold its own model alone."""
+    """The models in a run folder. The folder of a site may hold only that site's model."""
 
     def __init__(self, folder: str) -> None:
         """Read the models; raise ResultsError if there are none."""
@@ -31,52 +31,53 @@ class EarlierRun:
         self._folder = folder
 
     def find_marginals(self) -> Mat:
-        """Return the marginals of the run's dictionary; raise ConfigError if it had none."""
+        """Return the marginal distributions of the run's ``--features auto``; raise ConfigError if it has none."""
         if self.marginals is None:
             raise ConfigError(f"--start-from {self._folder}: that run did not have --features auto. Use its features.")
         return self.marginals
 
     def order_features(self, pool: Pool) -> Pool:
-        """Return the pool with its features in the stored order, if it has the same ones."""
-        stored = self._facts.features
-        if pool.features == stored or sorted(pool.features) != sorted(stored):
+        """Return the pool with its features in the stored order, or unchanged if it has other features."""
+        stored_features = self._facts.features
+        if pool.features == stored_features or sorted(pool.features) != sorted(stored_features):
             return pool
-        index = {name: column for column, name in enumerate(pool.features)}
-        return replace(pool, x=pool.x[:, [index[name] for name in stored]], features=stored)
+        column_by_name = {name: column for column, name in enumerate(pool.features)}
+        return replace(pool, x=pool.x[:, [column_by_name[name] for name in stored_features]], features=stored_features)
 
     def match_images(self, pool: Pool) -> Pool:
-        """Return images with the stored axes; raise ConfigError if they have another size or range."""
+        """Return the pool with its images in the stored axis order; raise ConfigError for another size or range."""
         facts = self._facts
         if not (facts.image_shape and facts.pixel_bounds and facts.pixel_range and pool.pixel_bounds):
             return pool
         from dmtl.data._images.pixels import differ_in_scale, find_channel_move, spell_bounds, spell_shape
 
-        if not (move := find_channel_move(pool.image_shape, facts.image_shape)):
+        if not (axis_move := find_channel_move(pool.image_shape, facts.image_shape)):
             raise ConfigError(
                 f"--start-from {self._folder}: that run had images of {spell_shape(facts.image_shape)}, and these have "
                 f"{spell_shape(pool.image_shape)}. Use the same size and number of channels."
             )
-        before = facts.pixel_bounds[0] / facts.pixel_range, facts.pixel_bounds[1] / facts.pixel_range
-        now = pool.pixel_bounds[0] / get_pixel_range(pool), pool.pixel_bounds[1] / get_pixel_range(pool)
-        if differ_in_scale(before, now):
+        stored_bounds = facts.pixel_bounds[0] / facts.pixel_range, facts.pixel_bounds[1] / facts.pixel_range
+        new_bounds = pool.pixel_bounds[0] / get_pixel_range(pool), pool.pixel_bounds[1] / get_pixel_range(pool)
+        if differ_in_scale(stored_bounds, new_bounds):
             raise ConfigError(
-                f"--start-from {self._folder}: that run read its pixels as {spell_bounds(before)}, and these are read "
-                f"as {spell_bounds(now)}. Give floating-point numbers in the first range."
+                f"--start-from {self._folder}: that run read its pixels as {spell_bounds(stored_bounds)}, and these "
+                f"are read as {spell_bounds(new_bounds)}. Give floating-point numbers in the first range."
             )
-        x = np.moveaxis(pool.x.reshape(-1, *pool.image_shape), *move).reshape(pool.x.shape)
+        x = np.moveaxis(pool.x.reshape(-1, *pool.image_shape), *axis_move).reshape(pool.x.shape)
         return replace(pool, x=x, image_shape=facts.image_shape)
 
     def scaled_like(self, label: str) -> Model | None:
-        """Return the model whose scales a task takes; None for a new task if each had scales of its own."""
+        """Return the stored model whose scales a task reuses, or None for a new task if there was no common scale."""
         return self.models.get(label) or self._common_scale
 
     def first_model(self, label: str) -> Vec:
-        """Return the parameters of a task; for a new task their mean over the honest ones."""
+        """Return the stored parameters of a task, or for a new task the mean parameters of the honest tasks."""
         models = [self.models[label]] if label in self.models else self._honest
         parameters: Vec = np.mean([model.shares @ model.models for model in models], axis=0)
         return parameters
 
     @cached_property
     def _common_scale(self) -> Model | None:
+        """The first honest model if all honest models have the same scales, and otherwise None."""
         scales = [[*model.mean, *model.deviation, model.facts.level, model.facts.unit] for model in self._honest]
         return self._honest[0] if all(scale == scales[0] for scale in scales) else None

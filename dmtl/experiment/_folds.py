@@ -1,4 +1,4 @@
-"""The fold of each row in a cross-validation."""
+"""Assign the rows of all tasks to the folds of a cross-validation."""
 
 from __future__ import annotations
 
@@ -20,71 +20,80 @@ __all__ = ["CALIBRATION", "Labels", "assign_folds"]
 
 _ALWAYS_LEARNT = -1
 CALIBRATION = -2
-"""The folds of rows that are never held out, and of rows that enter no fit."""
+"""The fold numbers of rows that are never held out, and of rows that enter no fit."""
 
 Labels = NDArray[np.int64]
 
 
-def assign_folds(plan: Plan, count: int, is_private: Mask | None = None) -> Labels:
-    """Return (m,) the fold of each row of the pool; rows that no fold predicts have a negative number.
+def assign_folds(plan: Plan, fold_count: int, is_private: Mask | None = None) -> Labels:
+    """Return the fold (m,) of each row of the pool. Rows that are held out in no fold have a negative number.
 
-    Each task divides its own rows, so the folds do not depend on which process has it. Groups stay together, and
-    classes are in proportion. A fold has at least the rows that the site requires of a summary, so a small site is in
-    fewer folds or in none. A row that ``is_private`` (m,) enters no summary, and does not count for that.
+    Each task divides its own rows, so the folds do not depend on which process has the task. Groups stay together, and
+    the folds are stratified by class. A fold has at least as many rows as the site requires for a disclosed summary, so
+    a small site takes part in fewer folds or in none. Rows marked in ``is_private`` (m,) enter no summary, and do not
+    count towards that minimum.
     """
     pool = plan.pool
     gate = Gate(pool.min_count)
     is_private = np.zeros(len(pool.y), np.bool_) if is_private is None else is_private
     folds = np.full(len(pool.y), CALIBRATION)
-    for rank, every in enumerate(plan.rows):
-        if not len(every):
+    for rank, rank_rows in enumerate(plan.rows):
+        if not len(rank_rows):
             continue
-        rows = every[datasets_of(plan).parts(rank) != TEST] if plan.config.test else every
-        _, first, group = np.unique(pool.group[rows], return_index=True, return_inverse=True)
-        is_shared = np.bincount(group, ~is_private[rows]) > 0
-        parameters = plan.dataset(rank).x.shape[1] + 1 if gate.active else 0
+        rows = rank_rows[datasets_of(plan).parts(rank) != TEST] if plan.config.test else rank_rows
+        _, first_rows, group_of_row = np.unique(pool.group[rows], return_index=True, return_inverse=True)
+        is_shared = np.bincount(group_of_row, ~is_private[rows]) > 0
+        parameter_count = plan.dataset(rank).x.shape[1] + 1 if gate.active else 0
         rng = stream(plan.config.seed, Purpose.PARTITION, zlib.crc32(plan.label(rank).encode()), round=1)
-        position = np.argsort(spread_out(pool.y[rows[first]] if pool.classes else np.zeros(len(first)), rng))
+        position = np.argsort(spread_out(pool.y[rows[first_rows]] if pool.classes else np.zeros(len(first_rows)), rng))
         folds[rows] = _ALWAYS_LEARNT
-        for parts in range(min(count, len(first)), 1, -1):
-            part = position * parts // len(first)
+        for part_count in range(min(fold_count, len(first_rows)), 1, -1):
+            part_of_group = position * part_count // len(first_rows)
             if _keeps_classes(plan):
-                part = hold_out_groups(part[group], group, pool.y[rows].astype(np.int64))[first]
-            if gate.allows(int(np.bincount(part[is_shared], minlength=parts).min()), parameters):
-                folds[rows] = rng.permutation(count)[part[group]]
+                part_of_group = hold_out_groups(
+                    part_of_group[group_of_row], group_of_row, pool.y[rows].astype(np.int64)
+                )[first_rows]
+            if gate.allows(int(np.bincount(part_of_group[is_shared], minlength=part_count).min()), parameter_count):
+                folds[rows] = rng.permutation(fold_count)[part_of_group[group_of_row]]
                 break
     return _align_folds(plan, folds, gate, is_private) if plan.config.shared_rows == "together" else folds
 
 
 def _keeps_classes(plan: Plan) -> bool:
+    """Return whether the training rows of every fold must keep all classes, which earlier formats do not require."""
     return bool(plan.pool.classes) and true_format(plan.config) >= FIRST_FORMAT_WITH_KEPT_CLASSES
 
 
 def _align_folds(plan: Plan, folds: Labels, gate: Gate, is_private: Mask) -> Labels:
-    """Return the folds in which a group that several tasks share has the fold that the smallest of them has drawn.
+    """Return the folds, changed so that a group which several tasks share has the fold drawn by the smallest task.
 
-    Where that leaves a task a fold that is too small for its site, or one with all its rows, these are always learnt.
+    If a task is then left with a fold that is too small to disclose, or that has all its rows, the rows of that fold
+    are never held out.
     """
-    every = np.concatenate(sorted(plan.rows, key=len))
-    _, first, groups = np.unique(plan.pool.group[every], return_index=True, return_inverse=True)
-    fold_of_group = folds[every[first]]
+    all_rows = np.concatenate(sorted(plan.rows, key=len))
+    _, first_rows, groups = np.unique(plan.pool.group[all_rows], return_index=True, return_inverse=True)
+    fold_of_group = folds[all_rows[first_rows]]
     if _keeps_classes(plan):
-        owner = np.arange(len(plan.rows)).repeat(sorted(map(len, plan.rows)))
-        labels = owner * plan.pool.classes + plan.pool.y[every].astype(np.int64)
+        task_of_row = np.arange(len(plan.rows)).repeat(sorted(map(len, plan.rows)))
+        labels = task_of_row * plan.pool.classes + plan.pool.y[all_rows].astype(np.int64)
         is_predicted = fold_of_group[groups] >= 0
-        predicted = groups[is_predicted]
-        fold_of_group[predicted] = hold_out_groups(fold_of_group[predicted], predicted, labels[is_predicted])
+        predicted_groups = groups[is_predicted]
+        fold_of_group[predicted_groups] = hold_out_groups(
+            fold_of_group[predicted_groups], predicted_groups, labels[is_predicted]
+        )
     group_of_row = np.zeros(len(folds), np.int64)
-    group_of_row[every] = groups
-    least = gate.count_needed(plan.dataset(0).x.shape[1] + 1)
-    before = fold_of_group[:0]
-    while not np.array_equal(before, fold_of_group):
-        before = fold_of_group.copy()
+    group_of_row[all_rows] = groups
+    min_fold_size = gate.count_needed(plan.dataset(0).x.shape[1] + 1)
+    previous_folds = fold_of_group[:0]
+    while not np.array_equal(previous_folds, fold_of_group):
+        previous_folds = fold_of_group.copy()
         for rows in plan.rows:
-            own = np.unique(group_of_row[rows])
-            own = own[fold_of_group[own] != CALIBRATION]
-            _, member, sizes = np.unique(fold_of_group[own], return_inverse=True, return_counts=True)
-            shared = np.bincount(member, np.isin(own, group_of_row[rows[~is_private[rows]]]))
-            fold_of_group[own[((shared < least) | (sizes == len(own)))[member]]] = _ALWAYS_LEARNT
-    folds[every] = fold_of_group[groups]
+            rank_groups = np.unique(group_of_row[rows])
+            rank_groups = rank_groups[fold_of_group[rank_groups] != CALIBRATION]
+            _, fold_index, sizes = np.unique(fold_of_group[rank_groups], return_inverse=True, return_counts=True)
+            disclosed_counts = np.bincount(fold_index, np.isin(rank_groups, group_of_row[rows[~is_private[rows]]]))
+            fold_of_group[
+                rank_groups[((disclosed_counts < min_fold_size) | (sizes == len(rank_groups)))[fold_index]]
+            ] = _ALWAYS_LEARNT
+    folds[all_rows] = fold_of_group[groups]
     return folds

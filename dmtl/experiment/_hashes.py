@@ -41,7 +41,10 @@ def hash_stored_run(settings: Mapping[str, Any], inputs_hash: str) -> str:
 
 
 def hash_job(config: Config, inputs_hash: str) -> str:
-    """Hash what all processes of a job must share. Each may read its own copy of the data from another path."""
+    """Hash the settings and inputs that all processes of a job must share.
+
+    Each may read its own copy of the data from another path.
+    """
     settings = identity(config)
     # Without --out the name of the run folder is derived from the data path, so the paths must be equal.
     if config.out and "path" in settings["data"]:
@@ -50,5 +53,5 @@ def hash_job(config: Config, inputs_hash: str) -> str:
 
 
 def _hash_settings(settings: Mapping[str, Any], inputs_hash: str) -> str:
-    encoded = msgspec.json.encode((settings, inputs_hash), order="deterministic")
-    return hashlib.sha256(encoded).hexdigest()
+    payload = msgspec.json.encode((settings, inputs_hash), order="deterministic")
+    return hashlib.sha256(payload).hexdigest()

@@ -1,7 +1,7 @@
-"""Tell the user where a component of their own gets less than its built-in rivals, because its code does not ask.
+"""Warn if a user's method ignores mini-batches, or a user's attack sees older messages than built-in attacks do.
 
-Both checks read the names that the compiled code uses, so they run none of it and speak before round 0. They stay
-silent wherever the code hands the matter to something that they cannot follow.
+Both checks inspect the names in the compiled bytecode, so they run none of the user's code and can report before round
+0. They report nothing if the code delegates to something that they cannot follow.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dmtl.experiment.solvers import has_batches
 __all__ = ["explain_knowledge", "warn_of_ignored_batches"]
 
 _MAY_DRAW = frozenset({"batch", "rng", "default_rng", "step"})
-"""Code with one of these names asks for a mini-batch, has a generator of its own, or steps by another method."""
+"""Code with one of these names requests a mini-batch, has its own random generator, or calls another method's step."""
 
 
 def warn_of_ignored_batches(method: Method, config: Config, tasks: Sequence[Task]) -> list[str]:
@@ -38,12 +38,17 @@ def warn_of_ignored_batches(method: Method, config: Config, tasks: Sequence[Task
 
 
 def explain_knowledge(attacks: Iterable[Attack | None]) -> list[str]:
-    """Return a sentence for each attack of the user's that reads its inbox, and has not said of which round."""
+    """Return a note for each user-defined attack that reads its inbox without declaring ``rushing``.
+
+    Such an attack sees the messages of the previous round, which its author may not expect.
+    """
     return [
-        f"the attack {kind.__name__!r} sees the messages of the previous round, whereas 'alie' and its like see those "
-        f"of the current one. Set rushing = True in its class for these, or rushing = False to keep it so."
-        for kind in dict.fromkeys(type(attack) for attack in attacks if attack)
-        if _is_own(kind.__call__) and not _declares_rushing(kind) and _reads_inbox(kind.__call__.__code__)
+        f"the attack {attack_class.__name__!r} sees the messages of the previous round, whereas 'alie' and its like "
+        f"see those of the current one. Set rushing = True in its class for these, or rushing = False to keep it so."
+        for attack_class in dict.fromkeys(type(attack) for attack in attacks if attack)
+        if _is_own(attack_class.__call__)
+        and not _declares_rushing(attack_class)
+        and _reads_inbox(attack_class.__call__.__code__)
     ]
 
 
@@ -51,39 +56,50 @@ def _is_own(function: Any) -> bool:
     return isfunction(function) and not (function.__module__ or "").startswith("dmtl.")
 
 
-def _declares_rushing(kind: type[Attack]) -> bool:
-    return getattr_static(kind, "rushing") is not getattr_static(Attack, "rushing")
+def _declares_rushing(attack_class: type[Attack]) -> bool:
+    return getattr_static(attack_class, "rushing") is not getattr_static(Attack, "rushing")
 
 
 def _is_library(function: Any) -> bool:
-    """Return whether a function belongs to a package that knows nothing of a rank's view."""
+    """Return whether a function belongs to Python, NumPy, SciPy or PyTorch, which never call ``view.batch``."""
     return (function.__module__ or "").partition(".")[0] in {*sys.stdlib_module_names, "numpy", "scipy", "torch"}
 
 
-def _reads_inbox(call: CodeType) -> bool:
+def _reads_inbox(code: CodeType) -> bool:
     """Return whether ``__call__(self, outbox, inbox, ...)`` uses its inbox."""
-    if call.co_argcount < 3:
+    if code.co_argcount < 3:
         return False
-    inbox = call.co_varnames[2]
-    loaded = [step.argval for step in dis.get_instructions(call) if step.opname.startswith("LOAD_FAST")]
-    return inbox in call.co_cellvars or any(inbox in (one if isinstance(one, tuple) else (one,)) for one in loaded)
+    inbox_name = code.co_varnames[2]
+    loaded_names = [
+        instruction.argval for instruction in dis.get_instructions(code) if instruction.opname.startswith("LOAD_FAST")
+    ]
+    return inbox_name in code.co_cellvars or any(
+        inbox_name in (operand if isinstance(operand, tuple) else (operand,)) for operand in loaded_names
+    )
 
 
 def _collect_names(owner: type) -> set[str]:
     """Return the names in the user's methods of a class, and in the functions that these call, directly or not."""
-    pending = [member for base in owner.__mro__ for member in _list_functions(base) if _is_own(member)]
-    visited = set(pending)
+    pending_functions = [member for base in owner.__mro__ for member in _list_functions(base) if _is_own(member)]
+    visited_functions = set(pending_functions)
     names: set[str] = set()
-    while pending:
-        function = pending.pop()
-        used = set(_list_names(function.__code__))
-        names |= used
-        referents = [function.__globals__.get(name) for name in used]
-        referents += [vars(module).get(name) for module in referents if ismodule(module) for name in used]
-        referents += [member for kind in referents if isinstance(kind, type) for member in _list_functions(kind)]
-        callees = {one for one in referents if isfunction(one) and not _is_library(one)} - visited
-        visited |= callees
-        pending += callees
+    while pending_functions:
+        function = pending_functions.pop()
+        used_names = set(_list_names(function.__code__))
+        names |= used_names
+        referents = [function.__globals__.get(name) for name in used_names]
+        referents += [vars(module).get(name) for module in referents if ismodule(module) for name in used_names]
+        referents += [
+            member
+            for referent_class in referents
+            if isinstance(referent_class, type)
+            for member in _list_functions(referent_class)
+        ]
+        callees = {
+            referent for referent in referents if isfunction(referent) and not _is_library(referent)
+        } - visited_functions
+        visited_functions |= callees
+        pending_functions += callees
     return names
 
 
@@ -93,6 +109,7 @@ def _list_functions(owner: type) -> list[Any]:
 
 
 def _list_names(code: CodeType) -> Iterator[str]:
+    """Yield the global names and attribute names that a code object and its nested functions use."""
     yield from code.co_names
     for constant in code.co_consts:
         if isinstance(constant, CodeType):

@@ -1,7 +1,8 @@
 """The tasks of a plan's ranks, and the statistics that ranks gather about each other's tasks before round 0.
 
 In a job of several processes every ``allgather`` is a collective call: all processes must make the same calls in the
-same order. Answers are cached by topic, and stored with the run for ranks that rejoin, so a topic must not be renamed.
+same order. Results are cached under the name of their topic, and stored with the run for ranks that rejoin, so a topic
+must not be renamed.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ __all__ = ["RankTasks", "TaskCache"]
 
 @dataclass
 class TaskCache:
-    """What has been computed from the rows. A plan shares it with its tuning variants."""
+    """The data, tasks and statistics that have been computed from the rows. A plan's tuning variants share it."""
 
     builder: Builder
     datasets: dict[float, Datasets] = field(default_factory=dict)
     """The data of all ranks, by the fraction of held-out rows."""
     tasks: dict[int, Task] = field(default_factory=dict)
-    """The tasks by rank. Only those of one variant are kept, because each may hold a copy of its rows."""
+    """The tasks by rank. Only the tasks of one variant are kept, because each may hold a copy of its rows."""
     variant: tuple[float, TaskSettings] | None = None
     """The held-out fraction and the task settings to which ``tasks`` belong."""
     gradients: dict[Any, list[Vec]] = field(default_factory=dict)
@@ -81,31 +82,31 @@ class RankTasks:
 
     def gather_lipschitz_constants(self, method: Method) -> list[float]:
         """Return the Lipschitz constant of each rank's gradient, multiplied by the method's gain."""
-        answers = self.allgather("curvature", lambda rank: [np.array([lipschitz(self.get(rank), method)])])
-        return [float(constant[0]) for (constant,) in answers]
+        constants = self.allgather("curvature", lambda rank: [np.array([lipschitz(self.get(rank), method)])])
+        return [float(constant[0]) for (constant,) in constants]
 
     def resolve_strengths(self, method: Method, members: Sequence[int]) -> Method:
         """Return the method with relative strengths, such as ``"10%"``, converted to numbers for these ranks."""
 
-        def gather(gradient: Callable[[Task], Vec]) -> list[Vec]:
+        def gather_gradients(gradient: Callable[[Task], Vec]) -> list[Vec]:
             key = (gradient.__name__, self.config.held_out, repr(self.settings))
             if key not in self.cache.gradients:
-                answers = self.allgather(gradient.__name__, lambda rank: [gradient(self.get(rank))])
-                self.cache.gradients[key] = [vector for (vector,) in answers]
+                gradients = self.allgather(gradient.__name__, lambda rank: [gradient(self.get(rank))])
+                self.cache.gradients[key] = [vector for (vector,) in gradients]
             return [self.cache.gradients[key][rank] for rank in members]
 
-        return in_numbers(method, gather, self.config.agreement == "robust")
+        return in_numbers(method, gather_gradients, self.config.agreement == "robust")
 
-    def gather_rounds_needed(self, sampled: range, distributed: bool) -> list[float]:
-        """Return the steps that each sampled rank needs to converge alone. An attacker claims infinitely many."""
+    def gather_rounds_needed(self, sampled_ranks: range, distributed: bool) -> list[float]:
+        """Return the number of steps that each sampled rank needs to converge alone. An attacker claims infinity."""
 
         def count_steps(rank: int) -> list[Vec]:
-            if rank not in sampled and not distributed:
+            if rank not in sampled_ranks and not distributed:
                 return [np.zeros(1)]
             task = self.get(rank)  # Building a task gathers the common scale, so every process must take part.
             if self.data.attacks(rank):
                 return [np.array([np.inf])]
-            return [np.array([needed(task, self.config) if rank in sampled else 0])]
+            return [np.array([needed(task, self.config) if rank in sampled_ranks else 0])]
 
-        answers = self.allgather("rounds", count_steps)
-        return [float(answers[rank][0][0]) for rank in sampled]
+        step_counts = self.allgather("rounds", count_steps)
+        return [float(step_counts[rank][0][0]) for rank in sampled_ranks]

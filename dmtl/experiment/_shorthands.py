@@ -1,4 +1,4 @@
-"""Options that are other ways to write a setting: synonyms, the columns of a table, and the steps of a method."""
+"""Expand the options that are shorthands for a setting: synonyms, the columns of a table, and a method's steps."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ _COLUMNS = {
     "trials": "trials",
     "row_weights": "row_weights",
 }
-"""The setting of a table for each option that names columns."""
+"""For each option that names columns, the corresponding setting of the data source ``file``."""
 _SETTINGS = {**_COLUMNS, "local_steps": "steps"}
 _OTHER_STEPS = ("dinuzzo", "frank-wolfe")
-"""The methods whose setting ``steps`` is no number of local steps."""
+"""The methods whose setting ``steps`` does not mean the number of local steps."""
 _LISTS = ("drop", "categories")
 """The options that add columns to a list."""
 SHORTHANDS = (*_COLUMNS, "step_size", "lr_decay", "local_steps")
-"""The parameters of an experiment that are no settings of their own."""
+"""The command-line parameters that are not settings themselves, and only change the setting of a component."""
 
 
-def respell_options(arguments: Sequence[str], known: Collection[str]) -> list[str]:
-    """Return a command's arguments with each synonym replaced by the option, among the ``known``, that it means."""
-    respelled = list(arguments)
+def respell_options(arguments: Sequence[str], valid_options: Collection[str]) -> list[str]:
+    """Return a command's arguments with each synonym replaced by the option in ``valid_options`` that it stands for."""
+    new_arguments = list(arguments)
     flags = [argument.partition("=")[0] for argument in arguments]
     for index, argument in enumerate(arguments):
         flag, equals, value = argument.partition("=")
@@ -42,13 +42,13 @@ def respell_options(arguments: Sequence[str], known: Collection[str]) -> list[st
             break
         option = flag.replace("_", "-")
         option = SYNONYMS.get(option, option)
-        if flag not in known and option in known:
-            respelled[index] = f"{option}{equals}{value}"
-        elif flag == "--task" and "--task-column" in known:
+        if flag not in valid_options and option in valid_options:
+            new_arguments[index] = f"{option}{equals}{value}"
+        elif flag == "--task" and "--task-column" in valid_options:
             value = value if equals else "".join(arguments[index + 1 : index + 2])
             if {"--target", "--loss"} <= {*flags} or not _may_be_loss(value):
-                respelled[index] = argument.replace(flag, "--task-column", 1)
-    return respelled
+                new_arguments[index] = argument.replace(flag, "--task-column", 1)
+    return new_arguments
 
 
 def _may_be_loss(text: str) -> bool:
@@ -58,7 +58,7 @@ def _may_be_loss(text: str) -> bool:
 
 
 def split_columns(values: Iterable[str]) -> list[str]:
-    """Return the names in the values of a repeated option, each a list such as a+b or a,b."""
+    """Return the column names in the values of a repeated option, each of which is a list such as a+b or a,b."""
     names = [name for value in values for name in name_list(re.sub(r",(?! |[^\[]*\])", "+", value))]
     return [re.sub(r"^\[(.*,.*)\]$", r"\1", name) for name in names]
 
@@ -66,27 +66,29 @@ def split_columns(values: Iterable[str]) -> list[str]:
 def expand_shorthands(settings: Mapping[str, Any], flags: Mapping[str, Any]) -> dict[str, Any]:
     """Return settings with the ``SHORTHANDS`` among a command's ``flags`` written into their components.
 
-    A shorthand ranks as any other flag: it overrides a file, and ``--set`` overrides it. Lists of columns are joined
-    instead. Raises ConfigError if another flag gives the same setting another value.
+    A shorthand has the priority of any other flag: it overrides a file, and ``--set`` overrides it. Lists of columns
+    are joined instead. Raises ConfigError if another flag gives the same setting another value.
     """
     from dmtl.experiment.settings import DEFAULTS, to_spec
 
-    expanded = dict(settings)
+    new_settings = dict(settings)
     if "step_size" in flags:
         method = to_spec("algorithm", settings.get("algorithm", DEFAULTS["algorithm"]), "algorithm")
-        expanded["algorithm"] = method | _choose_values("algorithm", {"step_size": flags["step_size"]}, method, flags)
+        new_settings["algorithm"] = method | _choose_values(
+            "algorithm", {"step_size": flags["step_size"]}, method, flags
+        )
     if "local_steps" in flags or "lr_decay" in flags:
-        method = to_spec("algorithm", expanded.get("algorithm", DEFAULTS["algorithm"]), "algorithm")
+        method = to_spec("algorithm", new_settings.get("algorithm", DEFAULTS["algorithm"]), "algorithm")
         method = _set_local_steps(method, flags) if "local_steps" in flags else method
-        expanded["algorithm"] = _decay_step_size(method, flags["lr_decay"]) if "lr_decay" in flags else method
+        new_settings["algorithm"] = _decay_step_size(method, flags["lr_decay"]) if "lr_decay" in flags else method
     columns = {key: flags[key] for key in _COLUMNS if key in flags}
     if not columns:
-        return expanded
+        return new_settings
     data = to_spec("data", settings.get("data", DEFAULTS["data"]), "data")
     if data["name"] == "file":
-        return expanded | {"data": _name_columns(data, columns, flags)}
+        return new_settings | {"data": _name_columns(data, columns, flags)}
     if [*columns] == ["task_column"] and "task" not in flags:  # Without a table, --task can only mean the loss.
-        return expanded if _list_assignments("task", flags) else expanded | {"task": columns["task_column"]}
+        return new_settings if _list_assignments("task", flags) else new_settings | {"task": columns["task_column"]}
     option = _spell_option(next(iter(columns)))
     raise ConfigError(
         f"{option} names a column of a table, and the data are {data['name']!r}. "
@@ -126,32 +128,35 @@ def _decay_step_size(method: dict[str, Any], factor: Any) -> dict[str, Any]:
 
 
 def _name_columns(table: Mapping[str, Any], columns: Mapping[str, Any], flags: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the spec of a table with these columns. As in ``fit``, text is encoded and gaps are filled."""
+    """Return the spec of a table with these columns. As in ``fit``, text is one-hot encoded and gaps are imputed."""
     values = {}
     for key, value in columns.items():
         if key in _LISTS:
             names = split_columns([value] if isinstance(value, str) else value)
-            earlier = name_list(str(table.get(_COLUMNS[key], "")))
-            values[key] = join_names([*dict.fromkeys((*earlier, *names))])
+            existing_names = name_list(str(table.get(_COLUMNS[key], "")))
+            values[key] = join_names([*dict.fromkeys((*existing_names, *names))])
         else:
             values[key] = join_names([value]) if key == "target" else value
-    chosen = _choose_values("data", values, table, flags)
-    spec = {"categories": "onehot", "missing": "shrunk", **table, **chosen}
-    return spec | {"named_task": True} if chosen.get("task") == "task" else spec
+    column_settings = _choose_values("data", values, table, flags)
+    spec = {"categories": "onehot", "missing": "shrunk", **table, **column_settings}
+    return spec | {"named_task": True} if column_settings.get("task") == "task" else spec
 
 
 def _choose_values(
     component: str, shorthands: Mapping[str, Any], spec: Mapping[str, Any], flags: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Return the settings that ``shorthands`` give to a component with this ``spec``, except those of ``--set``."""
+    """Return the settings that ``shorthands`` give to a component, except for settings that ``--set`` assigns.
+
+    Raises ConfigError if the component's own option has put another value into its ``spec``.
+    """
     from dmtl.experiment.settings import combine, to_spec
 
     assignments = _list_assignments(component, flags)
-    assigned = to_spec(component, combine({}, {}, assignments)[component], component) if assignments else {}
+    assigned_spec = to_spec(component, combine({}, {}, assignments)[component], component) if assignments else {}
     values = {}
     for key, value in shorthands.items():
         setting = _SETTINGS.get(key, key)
-        if setting in assigned:
+        if setting in assigned_spec:
             continue
         if component in flags and key not in _LISTS and not _are_equal(spec.get(setting, value), value):
             raise ConfigError(

@@ -1,15 +1,16 @@
-"""The gate for code that a stored run names: ``admit_stored_code``.
+"""Decide whether code that a stored run names may be imported. The entry point is ``admit_stored_code``.
 
 Theory of operation
 -------------------
-A run folder may come from somebody else, who can write anything into it, and a copy belongs to whoever has made it. So
-neither a file's content nor its owner proves anything. Code runs without the user's consent in two cases only.
+A run folder may come from somebody else, who can write anything into it, and a copy belongs to the user who has made
+it. So neither a file's content nor its owner proves anything. Code runs without the user's consent in two cases only.
 
-* The process has already imported or defined it. Functions of libraries do not count, nor does anything of Python's
-  own, because a sender could choose a harmful one.
-* The configuration has this user's signature, and the import path still leads where it led then, outside the run
-  folder. The signature is a keyed hash of the text and of the working folder of the run. Its random key is in the
-  user's home, so all machines that share the home share it. Where the key cannot be written, nothing is signed.
+* The process has already imported or defined it. Functions of libraries do not count, nor does anything in Python's
+  standard library, because a sender could choose a harmful one.
+* The configuration has this user's signature, and the import path still leads to the same module as at the time of
+  signing, outside the run folder. The signature is a keyed hash of the text and of the working folder of the run. Its
+  random key is in the user's home, so all machines that share the home share it. Where the key cannot be written,
+  nothing is signed.
 
 Model files are not signed. They may name only the code that the signed configuration has for its loss and features.
 """
@@ -47,7 +48,7 @@ __all__ = [
 ]
 
 Consent = Callable[[str, Path], None]
-"""Takes an import path and the configuration of its run, and raises ConsentError unless the user agrees."""
+"""A callback that takes an import path and its run's configuration file, and raises ConsentError without consent."""
 
 _SIGNATURE = "# signature: "
 _WORKING_FOLDER = "# started in: "
@@ -60,18 +61,19 @@ _consent: ContextVar[Consent | None] = ContextVar("consent", default=None)
 
 
 class ConsentError(ConfigError):
-    """Code needs the user's consent, and does not have it."""
+    """The user has not consented to running code that a stored run names."""
 
 
 def admit_stored_code(import_path: str, settings_file: Path, is_of_model: bool = False) -> None:
     """Raise ConsentError unless the code that a stored run names is the user's own, or the user agrees to run it.
 
-    ``settings_file`` is the configuration of that run. The path ``is_of_model`` if a model file names it.
+    ``settings_file`` is the configuration of that run. ``is_from_model`` says that the import path comes from a model
+    file.
     """
     if is_own_code(import_path, settings_file, is_of_model):
         return
-    if ask := _consent.get():
-        ask(import_path, settings_file)
+    if ask_consent := _consent.get():
+        ask_consent(import_path, settings_file)
         return
     raise ConsentError(
         f"the run in {settings_file.parent} names the code {visible(import_path)}, and you may not have written this. "
@@ -79,21 +81,27 @@ def admit_stored_code(import_path: str, settings_file: Path, is_of_model: bool =
     )
 
 
-def admit_stored_settings(settings_file: Path, used: Mapping[str, Any], typed: Mapping[str, Any]) -> None:
-    """Pass the code in a program's settings through the gate, if it is not ``typed`` but from a run folder's file.
+def admit_stored_settings(
+    settings_file: Path, settings: Mapping[str, Any], explicit_settings: Mapping[str, Any]
+) -> None:
+    """Apply ``admit_stored_code`` to each import path that a program has read from a file in a run folder.
 
-    A command does so later, when it imports the code.
+    ``settings`` holds all settings of the run, and ``explicit_settings`` those that the user has passed directly, whose
+    code needs no consent. The command line makes this check later, when it imports the code.
     """
     if not _consent.get() and is_in_run_folder(settings_file):
-        for import_path in list_import_paths(used):
-            if import_path not in list_import_paths(typed):
+        for import_path in list_import_paths(settings):
+            if import_path not in list_import_paths(explicit_settings):
                 admit_stored_code(import_path, settings_file)
 
 
 @contextmanager
-def asking_for_consent(ask: Consent) -> Iterator[None]:
-    """Let ``ask`` decide in a block on stored code that is not the user's own. Without it such code is refused."""
-    token = _consent.set(ask)
+def asking_for_consent(ask_consent: Consent) -> Iterator[None]:
+    """Within the ``with`` block, let ``ask_consent`` decide on stored code that is not the user's own.
+
+    Outside such a block, that code is refused.
+    """
+    token = _consent.set(ask_consent)
     try:
         yield
     finally:
@@ -101,7 +109,7 @@ def asking_for_consent(ask: Consent) -> Iterator[None]:
 
 
 def is_own_code(import_path: str, settings_file: Path, is_of_model: bool = False) -> bool:
-    """Return whether ``admit_stored_code`` needs no consent."""
+    """Return whether stored code counts as the user's own, so that it may run without consent."""
     if _is_loaded(import_path):
         return True
     try:
@@ -112,8 +120,10 @@ def is_own_code(import_path: str, settings_file: Path, is_of_model: bool = False
         if working_folder is None:
             return False
         settings = tomllib.loads(text)
-        of_models = list_import_paths({key: settings.get(key) for key in ("task", "features")})
-        return (not is_of_model or import_path in of_models) and _is_same_module(module, working_folder, run_folder)
+        model_import_paths = list_import_paths({key: settings.get(key) for key in ("task", "features")})
+        return (not is_of_model or import_path in model_import_paths) and _is_same_module(
+            module, working_folder, run_folder
+        )
     except (OSError, ValueError, ImportError, RuntimeError):
         return False
 
@@ -125,40 +135,44 @@ def is_in_run_folder(file: Path) -> bool:
 
 
 def list_import_paths(settings: Mapping[str, Any]) -> list[str]:
-    """Return the import paths in the components of some settings. A spec that is still a text is listed whole."""
+    """Return the import paths in the components of some settings. An unparsed spec is listed as one string."""
 
-    def search(value: Any, key: str, is_data: bool) -> Iterator[str]:
+    def find_paths(value: Any, key: str, is_data: bool) -> Iterator[str]:
         if isinstance(value, Mapping):
-            for inner_key, inner in value.items():
+            for inner_key, inner_value in value.items():
                 is_free_text = inner_key == "path" or (is_data and inner_key not in _IMPORT_KEYS)
                 if not is_free_text:
-                    yield from search(inner, inner_key, False)
+                    yield from find_paths(inner_value, inner_key, False)
         elif isinstance(value, list | tuple):
-            for inner in value:
-                yield from search(inner, key, is_data)
+            for inner_value in value:
+                yield from find_paths(inner_value, key, is_data)
         elif isinstance(value, str) and ":" in value and (key in _IMPORT_KEYS or _SPEC_WITH_CODE.search(value)):
             yield value
 
     keys = [key for key in settings if key not in _FREE_TEXTS]
-    return [*dict.fromkeys(path for key in keys for path in search(settings[key], "spec", key == "data"))]
+    return [*dict.fromkeys(path for key in keys for path in find_paths(settings[key], "spec", key == "data"))]
 
 
 def _is_loaded(import_path: str) -> bool:
-    """Return whether an import path names what this process has already, and a sender cannot misuse."""
+    """Return whether an import path names an object that is already loaded, and that a sender cannot misuse."""
     name, _, attribute = import_path.rpartition(":")
     module = sys.modules.get(name)
     if name.endswith(".py"):  # The program may have imported the file under another name.
         modules = (module, *sys.modules.values())
         module = next((candidate for candidate in modules if _is_from_file(candidate, name)), None)
     definition = getattr(module, "__dict__", {}).get(attribute)
-    home = getattr(definition, "__module__", None)
-    if definition is None or not isinstance(home, str) or home.partition(".")[0] in sys.stdlib_module_names:
+    defining_module = getattr(definition, "__module__", None)
+    if (
+        definition is None
+        or not isinstance(defining_module, str)
+        or defining_module.partition(".")[0] in sys.stdlib_module_names
+    ):
         return False
     if isinstance(definition, type):
         return True
-    source = Path(_get_file(sys.modules.get(home)))
+    source = Path(_get_file(sys.modules.get(defining_module)))
     is_library = {"site-packages", "dist-packages"} & {*source.parts} or Path(__file__).parents[1] in source.parents
-    return not is_library and (home == "__main__" or bool(source.name))
+    return not is_library and (defining_module == "__main__" or bool(source.name))
 
 
 def _is_from_file(module: object, path: str) -> bool:
@@ -169,7 +183,7 @@ def _is_from_file(module: object, path: str) -> bool:
 
 
 def _get_file(module: object) -> str:
-    """Return the path of a module's file, or an empty string. A lazy module is not woken."""
+    """Return the path of a module's file, or an empty string. A lazy module is not loaded by this."""
     try:
         file = object.__getattribute__(module, "__dict__").get("__file__")
     except AttributeError:
@@ -178,24 +192,24 @@ def _get_file(module: object) -> str:
 
 
 def _is_same_module(module: str, working_folder: Path, run_folder: Path) -> bool:
-    """Return whether a file or module is the one that it was in the ``working_folder``, and no part of the run."""
-    here = Path.cwd()
+    """Return whether a file or module resolves as it did in ``working_folder``, and did not come with the run."""
+    current_folder = Path.cwd()
     if module.endswith(".py"):
         sources = [Path(module).absolute(), Path(module).resolve()]
         is_same = sources[-1] == (working_folder / module).resolve()
     else:
-        package, *inner = module.split(".")
+        package, *submodules = module.split(".")
         spec = find_spec(package)  # This runs no code, since the name has no dot.
-        places = (spec.submodule_search_locations or [spec.origin or ""]) if spec else []
-        roots = [Path(place).resolve().parent for place in places] or [here]
-        sources = [root.joinpath(package, *inner) for root in roots]
-        is_same = here == working_folder or all(
-            root == working_folder or not (root == here or run_folder.is_relative_to(root)) for root in roots
+        locations = (spec.submodule_search_locations or [spec.origin or ""]) if spec else []
+        roots = [Path(location).resolve().parent for location in locations] or [current_folder]
+        sources = [root.joinpath(package, *submodules) for root in roots]
+        is_same = current_folder == working_folder or all(
+            root == working_folder or not (root == current_folder or run_folder.is_relative_to(root)) for root in roots
         )
-    is_passed_on = not working_folder.is_relative_to(run_folder) and any(
+    is_shipped_with_run = not working_folder.is_relative_to(run_folder) and any(
         run_folder in source.parents for source in sources
     )
-    return is_same and not is_passed_on
+    return is_same and not is_shipped_with_run
 
 
 def names_code(text: str) -> bool:
@@ -205,7 +219,7 @@ def names_code(text: str) -> bool:
 
 def sign(text: str) -> str:
     """Return the text of a configuration, with its working folder and a signature if it names code."""
-    key = _read_key(creates=True) if names_code(text) else b""
+    key = _read_key(can_create=True) if names_code(text) else b""
     if not key:
         return text
     text += f"{_WORKING_FOLDER}{quote(os.fsencode(Path.cwd()))}\n"
@@ -215,14 +229,14 @@ def sign(text: str) -> str:
 def _find_signed_folder(text: str, *hints: Path) -> Path | None:
     """Return the working folder in which this user's dmtl has signed a configuration, or None if it has not.
 
-    Formats before 11 do not record that folder, so the present one, the ``hints`` and all above them are tried.
+    Formats before 11 do not record that folder, so the current folder, the ``hints`` and all their parents are tried.
     """
-    content, mark, signature = text.rpartition(_SIGNATURE)
-    key = _read_key(creates=False) if mark else b""
+    content, marker, signature = text.rpartition(_SIGNATURE)
+    key = _read_key(can_create=False) if marker else b""
     if not key:
         return None
-    _, is_recorded, recorded = content.rpartition(_WORKING_FOLDER)
-    candidates = [Path(unquote(recorded.strip(), errors="surrogateescape"))] if is_recorded else []
+    _, is_recorded, recorded_folder = content.rpartition(_WORKING_FOLDER)
+    candidates = [Path(unquote(recorded_folder.strip(), errors="surrogateescape"))] if is_recorded else []
     candidates += [folder for hint in (Path.cwd(), *hints) for folder in (hint, *hint.parents)]
     for folder in candidates:
         if hmac.compare_digest(_compute_signature(key, folder, content).encode(), signature.strip().encode()):
@@ -234,20 +248,20 @@ def _compute_signature(key: bytes, working_folder: Path, text: str) -> str:
     return hmac.digest(key, f"{working_folder}\0{text}".encode(errors="surrogateescape"), "sha256").hex()
 
 
-def _read_key(creates: bool) -> bytes:
-    """Return this user's key; empty if there is none."""
+def _read_key(can_create: bool) -> bytes:
+    """Return this user's signing key, or empty bytes if there is none. ``can_create`` allows creating it."""
     try:
         folder = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state") / "dmtl"
         path = folder / "key"
-        if creates and not path.exists():
+        if can_create and not path.exists():
             folder.mkdir(parents=True, exist_ok=True)
-            temporary = folder / f".key.{secrets.token_hex(8)}"
-            temporary.touch(0o600)
-            temporary.write_bytes(secrets.token_bytes(32))
-            with suppress(FileExistsError):  # Ranks begin at once, and the first key stays.
-                os.link(temporary, path)
-            temporary.unlink()
+            temporary_file = folder / f".key.{secrets.token_hex(8)}"
+            temporary_file.touch(0o600)
+            temporary_file.write_bytes(secrets.token_bytes(32))
+            with suppress(FileExistsError):  # Ranks may race here, and the first key wins.
+                os.link(temporary_file, path)
+            temporary_file.unlink()
         key = path.read_bytes()
-    except (OSError, RuntimeError):  # There is no home, or it cannot be written.
+    except (OSError, RuntimeError):  # There is no home folder, or it cannot be written.
         return b""
     return key if len(key) == 32 else b""

@@ -1,7 +1,8 @@
-"""What a mixed model adds to a model file: the uncertainty of the rank's own model, and the population.
+"""The arrays that a mixed model adds to a model file: the posterior of the rank's own model, and the population.
 
 The arrays are named ``own.FIELD`` and ``population.FIELD``, after the fields of ``OwnPosterior`` and
-``Population``. Those of the complete rows of a table with gaps have the prefix ``complete.`` as well.
+``Population``. If a table has missing values, the arrays estimated from its complete rows have the prefix ``complete.``
+as well.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ __all__ = [
 
 
 class Verdict(NamedTuple):
-    """What a rank has concluded about one task; ``Inference`` explains the fields."""
+    """The weight and the flag that a rank has given to one task; ``Inference`` explains the fields."""
 
     rows: int
     weight: float
@@ -45,21 +46,21 @@ class OwnPosterior(NamedTuple):
     """The uncertainty of one task's model, in the coordinates of that model."""
 
     covariance: Mat
-    """(d, d)"""
+    """The posterior covariance (d, d) of the model."""
     noise: float
-    """Variance of a new row; 1 for classes, and for counts 1 plus their dispersion."""
+    """The residual variance of a new row. It is 1 for classes, and 1 plus the dispersion for counts."""
     freedom: float
-    """Degrees of freedom of that variance."""
+    """The degrees of freedom of ``noise``."""
     verdict: Verdict | None = None
-    """None for a task that was in no run."""
+    """The task's weight and flag, or None if the task took part in no run."""
     factor: NDArray[np.float32] | None = None
     """The lower triangle of a Cholesky factor of the covariance, row by row, which a large model stores instead."""
     model: Vec | None = None
-    """(d,) The model that has this uncertainty, if it is not the one that predicts."""
+    """The model (d,) to which ``covariance`` belongs, if it is not the one that predicts."""
 
 
 class Population(NamedTuple):
-    """What one rank knows about all tasks; ``Inference`` explains the fields."""
+    """One rank's estimates for the population and for its tasks; ``Inference`` explains the fields."""
 
     effects: Vec
     effects_covariance: Mat
@@ -88,12 +89,12 @@ class Population(NamedTuple):
     def list_effect_rows(self) -> list[EffectRow]:
         """Return the rows of the table of effects; raise ValueError if it is damaged."""
         table = self.effect_table
-        if table.shape[1:] == (len(EffectRow._fields) - 2,):  # Release 0.5.0 told the kinds by signs of infinity.
+        if table.shape[1:] == (len(EffectRow._fields) - 2,):  # Release 0.5.0 coded the kind by infinite bounds.
             columns = dict(zip(EffectRow._fields, table.T, strict=False))
             conditions = [np.isfinite(columns["low"]), columns["low"] > 0, columns["byzantine"] == 0]
             kinds = [Certification.SEARCHED, Certification.TOO_MANY_PARAMETERS, Certification.NO_LIARS]
             table = np.column_stack((table, np.select(conditions, kinds, Certification.TOO_FEW_TASKS)))
-        if table.shape[1:] == (len(EffectRow._fields) - 1,):  # up to release 0.6.0
+        if table.shape[1:] == (len(EffectRow._fields) - 1,):  # Releases up to 0.6.0 lack the last column.
             table = np.column_stack((table, np.full(len(table), np.inf)))
         if len(table) and (table.shape[1:] != (len(EffectRow._fields),) or set(table[:, -2]) - set(Certification)):
             raise ValueError("its table of effects is damaged")
@@ -102,33 +103,46 @@ class Population(NamedTuple):
 
 _POPULATION_ARRAYS = tuple(name for name in Population._fields if name != "names")
 _LARGEST_DENSE = 64
-"""The most parameters of a model that stores its covariance with all digits."""
+"""The maximum number of parameters for which a model stores its whole covariance in double precision."""
 _JITTER = 1e-10
-"""The share by which variances are raised, so that a singular covariance has a Cholesky factor."""
+"""The relative amount that is added to the variances, so that a singular covariance has a Cholesky factor."""
 _MAY_BE_INFINITE = ("effects_freedom", "noise_freedom", "freedom", "effect_table")
 
 
 def describe_coding(schema: Schema | None, means: Vec, deviations: Vec, target_offset: float = 0.0) -> Coding:
-    """Return how the columns of a table with this ``schema`` have become standardised features."""
+    """Return the coding that turns the columns of a table with this ``schema`` into standardised features."""
     schema = schema or Schema()
-    numbers = schema.list_plain_numbers() if schema.columns else range(len(means))
+    numeric_features = schema.list_plain_numbers() if schema.columns else range(len(means))
     # The terms of a formula have left out their reference levels already.
     terms = {} if schema.formula else schema.locate_terms()
-    levels = [features for name, features in terms.items() if name in schema.categories]
-    return Coding(tuple(means.tolist()), tuple(deviations.tolist()), tuple(numbers), tuple(levels), target_offset)
+    category_features = [features for name, features in terms.items() if name in schema.categories]
+    return Coding(
+        tuple(means.tolist()),
+        tuple(deviations.tolist()),
+        tuple(numeric_features),
+        tuple(category_features),
+        target_offset,
+    )
 
 
-def compress_own(own: OwnPosterior) -> OwnPosterior:
-    """Return the posterior of a large model with a ``factor``, which takes a quarter of the covariance's bytes."""
-    size = len(own.covariance)
+def compress_own(posterior: OwnPosterior) -> OwnPosterior:
+    """Add a Cholesky ``factor`` to the posterior of a large model, and return other posteriors unchanged.
+
+    The factor is stored in place of the covariance, and takes a quarter of its bytes.
+    """
+    size = len(posterior.covariance)
     if size <= _LARGEST_DENSE:
-        return own
+        return posterior
     try:
-        root = np.linalg.cholesky(own.covariance + np.diag(_JITTER * np.diagonal(own.covariance) + 1e-60))
+        root = np.linalg.cholesky(posterior.covariance + np.diag(_JITTER * np.diagonal(posterior.covariance) + 1e-60))
     except np.linalg.LinAlgError:
-        return own
+        return posterior
     factor = root[np.tril_indices(size)].astype(np.float32)
-    return own._replace(covariance=_expand_factor(factor, size), factor=factor) if np.isfinite(factor).all() else own
+    return (
+        posterior._replace(covariance=_expand_factor(factor, size), factor=factor)
+        if np.isfinite(factor).all()
+        else posterior
+    )
 
 
 def _expand_factor(factor: NDArray[np.float32], size: int) -> Mat:
@@ -137,15 +151,20 @@ def _expand_factor(factor: NDArray[np.float32], size: int) -> Mat:
     return root @ root.T
 
 
-def own_arrays(own: OwnPosterior) -> dict[str, NDArray[Any]]:
+def own_arrays(posterior: OwnPosterior) -> dict[str, NDArray[Any]]:
     """Return the arrays that store an ``OwnPosterior``."""
-    fields = {"noise": own.noise, "freedom": own.freedom, "verdict": own.verdict, "model": own.model}
+    fields = {
+        "noise": posterior.noise,
+        "freedom": posterior.freedom,
+        "verdict": posterior.verdict,
+        "model": posterior.model,
+    }
     arrays = {
         f"own.{name}": np.array(value, np.float64, ndmin=1) for name, value in fields.items() if value is not None
     }
-    if own.factor is None:
-        return arrays | {"own.covariance": np.asarray(own.covariance, np.float64)}
-    return arrays | {"own.factor": own.factor}
+    if posterior.factor is None:
+        return arrays | {"own.covariance": np.asarray(posterior.covariance, np.float64)}
+    return arrays | {"own.factor": posterior.factor}
 
 
 def verdict_at(tasks: Inference | Population, index: int) -> Verdict:
@@ -157,7 +176,7 @@ def verdict_at(tasks: Inference | Population, index: int) -> Verdict:
 
 
 def population_arrays(inference: Inference | Population) -> dict[str, NDArray[Any]]:
-    """Return the arrays that store a ``Population``, but for its names."""
+    """Return the arrays that store a ``Population``, without the names of its tasks."""
     fields = {name: getattr(inference, name) for name in _POPULATION_ARRAYS}
     return {f"population.{name}": np.atleast_1d(value) for name, value in fields.items() if value is not None}
 
@@ -170,32 +189,34 @@ def read_own(arrays: Mapping[str, Any], size: int) -> OwnPosterior | None:
     if "own.covariance" not in arrays:
         return None
     shapes: dict[str, tuple[int, ...]] = {"covariance": (size, size), "noise": (), "freedom": ()}
-    own = OwnPosterior(**_read_fields(arrays, "own", shapes | ({"model": (size,)} if "own.model" in arrays else {})))
-    if own.noise < 0 or own.freedom <= 0:
+    posterior = OwnPosterior(
+        **_read_fields(arrays, "own", shapes | ({"model": (size,)} if "own.model" in arrays else {}))
+    )
+    if posterior.noise < 0 or posterior.freedom <= 0:
         raise ValueError("its residual variance is negative or has no degrees of freedom")
     if "own.verdict" not in arrays:
-        return own
-    rows, weight, flag, first, second = _read_fields(arrays, "own", {"verdict": (len(Verdict._fields),)})[
+        return posterior
+    rows, weight, flag, first_column, second_column = _read_fields(arrays, "own", {"verdict": (len(Verdict._fields),)})[
         "verdict"
     ].tolist()
-    return own._replace(verdict=Verdict(int(rows), weight, Flag(flag), int(first), int(second)))
+    return posterior._replace(verdict=Verdict(int(rows), weight, Flag(flag), int(first_column), int(second_column)))
 
 
 def read_population(arrays: Mapping[str, Any], size: int, names: Sequence[str]) -> Population | None:
     """Return the population of the tasks with these ``names``, if there is one; raise ValueError if it is damaged."""
     if "population.effects" not in arrays:
         return None
-    tasks = len(names)
-    shapes: dict[str, tuple[int, ...]] = {"flagged_columns": (tasks, 2)}
+    task_count = len(names)
+    shapes: dict[str, tuple[int, ...]] = {"flagged_columns": (task_count, 2)}
     shapes |= dict.fromkeys(["noise", "noise_freedom"], ())
     shapes |= dict.fromkeys(["effects", "effects_freedom", "mean"], (size,))
     shapes |= dict.fromkeys(["effects_covariance", "mean_covariance", "between"], (size, size))
-    shapes |= dict.fromkeys(["ranks", "rows", "task_weights", "flags"], (tasks,))
-    shapes |= dict.fromkeys(["task_models", "task_errors"], (tasks, size))
-    if "population.effect_table" in arrays:  # since format 5
+    shapes |= dict.fromkeys(["ranks", "rows", "task_weights", "flags"], (task_count,))
+    shapes |= dict.fromkeys(["task_models", "task_errors"], (task_count, size))
+    if "population.effect_table" in arrays:  # It exists since format 5.
         shapes |= {"effect_table": arrays["population.effect_table"].shape, "converged": ()}
     shapes |= {name: () for name in ("dispersion", "is_sandwich", "caution") if f"population.{name}" in arrays}
-    shapes |= {"camps": (tasks,)} if "population.camps" in arrays else {}
+    shapes |= {"camps": (task_count,)} if "population.camps" in arrays else {}
     population = Population(**_read_fields(arrays, "population", shapes), names=tuple(names))
     if min(population.noise, population.dispersion) < 0 or not np.isin(population.flags, list(Flag)).all():
         raise ValueError("its population has a negative variance or an unknown flag")

@@ -1,4 +1,4 @@
-"""The warning that 'empirical-bayes' leaves the effects of task-level columns in its intercepts."""
+"""Warn that 'empirical-bayes' absorbs the effects of task-level columns, which are constant within each task."""
 
 from __future__ import annotations
 
@@ -24,74 +24,77 @@ _MOST_NAMES = 3
 
 
 def warn_of_task_level_columns(
-    method: Method, task: TaskSettings, pool: Pool, rows: Sequence[NDArray[np.int64]], own: OwnRanks | None
+    method: Method, task: TaskSettings, pool: Pool, rows: Sequence[NDArray[np.int64]], own_ranks: OwnRanks | None
 ) -> list[str]:
     """Return a warning if columns are constant within every task and the method does not estimate their effects.
 
-    ``own`` is given if the pool has the rows of this process only. All processes then call this function together.
+    ``own_ranks`` is given if the pool has the rows of this process only. All processes then call this function
+    together.
     """
-    absorbs_effects = is_instance_of(method, "dmtl.algorithms._empirical_bayes.method:EmpiricalBayes")
-    if not absorbs_effects or len(rows) < 2:
+    is_empirical_bayes = is_instance_of(method, "dmtl.algorithms._empirical_bayes.method:EmpiricalBayes")
+    if not is_empirical_bayes or len(rows) < 2:
         return []
     if isinstance(task, GivenTasks):
-        linear = [one for one in task.tasks if isinstance(one, LinearTask)]
-        widths = {one.parts.train.x.shape[1] for one in linear}
-        columns = _find_columns(one.parts.train.x for one in linear) if len(widths) == 1 else []
-    elif own:
-        columns = _gather_columns(pool, rows, own)
+        linear_tasks = [linear_task for linear_task in task.tasks if isinstance(linear_task, LinearTask)]
+        widths = {linear_task.parts.train.x.shape[1] for linear_task in linear_tasks}
+        columns = _find_columns(linear_task.parts.train.x for linear_task in linear_tasks) if len(widths) == 1 else []
+    elif own_ranks:
+        columns = _gather_columns(pool, rows, own_ranks)
     else:
-        columns = _find_columns(pool.x[own_rows] for own_rows in rows)
+        columns = _find_columns(pool.x[rank_rows] for rank_rows in rows)
     if not columns:
         return []
     names = [repr(pool.features[column]) if pool.features else f"number {column}" for column in columns]
-    listed = list_some(names, _MOST_NAMES)
+    name_list = list_some(names, _MOST_NAMES)
     return [
         f"'empirical-bayes' leaves most of the effect of a column that is constant within each task in the intercepts, "
-        f"so the coefficients of these are too small: {listed}. Use --algorithm mixed-model to estimate them."
+        f"so the coefficients of these are too small: {name_list}. Use --algorithm mixed-model to estimate them."
     ]
 
 
 def _find_constants(x: Any) -> Vec:
-    """Return the value of each column of ``x`` (m, p), and NaN where it varies; missing values do not count."""
+    """Return the constant value of each column of ``x`` (m, p), or NaN if it varies. Missing values are ignored."""
     if is_sparse(x):
-        lowest = x.nanmin(axis=0).toarray().ravel()
-        highest = x.nanmax(axis=0).toarray().ravel()
+        minima = x.nanmin(axis=0).toarray().ravel()
+        maxima = x.nanmax(axis=0).toarray().ravel()
     else:
-        lowest = np.fmin.reduce(x, axis=0)
-        highest = np.fmax.reduce(x, axis=0)
-    return np.where(lowest == highest, lowest, np.nan)
+        minima = np.fmin.reduce(x, axis=0)
+        maxima = np.fmax.reduce(x, axis=0)
+    return np.where(minima == maxima, minima, np.nan)
 
 
 def _find_columns(tables: Iterable[Any]) -> list[int]:
     """Return the columns that are constant within each table and differ between tables."""
-    lowest: Any = np.inf
-    highest: Any = -np.inf
+    minima: Any = np.inf
+    maxima: Any = -np.inf
     has_several_rows = False
     for x in tables:
         if not x.shape[0]:
             continue
         constants = _find_constants(x)
-        lowest = np.minimum(lowest, constants)
-        highest = np.maximum(highest, constants)
-        if np.isnan(lowest).all():
+        minima = np.minimum(minima, constants)
+        maxima = np.maximum(maxima, constants)
+        if np.isnan(minima).all():
             return []
         has_several_rows |= x.shape[0] > 1
-    return np.flatnonzero(lowest < highest).tolist() if has_several_rows else []
+    return np.flatnonzero(minima < maxima).tolist() if has_several_rows else []
 
 
-def _gather_columns(pool: Pool, rows: Sequence[NDArray[np.int64]], own: OwnRanks) -> list[int]:
+def _gather_columns(pool: Pool, rows: Sequence[NDArray[np.int64]], own_ranks: OwnRanks) -> list[int]:
     """Return the columns that are constant on every rank and not 0 on all. No value leaves a rank."""
 
-    def describe(rank: int) -> tuple[bytes, bytes]:
+    def pack_column_flags(rank: int) -> tuple[bytes, bytes]:
         constants = _find_constants(pool.x[rows[rank]]) if len(rows[rank]) else np.zeros(pool.x.shape[1])
         return np.packbits(~np.isnan(constants)).tobytes(), np.packbits(np.abs(constants) > 0).tobytes()
 
     width = pool.x.shape[1]
-    always_constant = np.ones(width, np.bool_)
-    ever_nonzero = np.zeros(width, np.bool_)
-    for answer in own.ask("constant columns", describe, tuple[bytes, bytes]):
-        # ``count`` cuts or pads an answer of the wrong length.
-        is_constant, is_nonzero = (np.unpackbits(np.frombuffer(bits + b"\0", np.uint8), count=width) for bits in answer)
-        always_constant &= is_constant > 0
-        ever_nonzero |= is_nonzero > 0
-    return np.flatnonzero(always_constant & ever_nonzero).tolist()
+    is_always_constant = np.ones(width, np.bool_)
+    is_ever_nonzero = np.zeros(width, np.bool_)
+    for packed_flags in own_ranks.ask("constant columns", pack_column_flags, tuple[bytes, bytes]):
+        # ``count`` cuts or pads a message of the wrong length.
+        is_constant, is_nonzero = (
+            np.unpackbits(np.frombuffer(bits + b"\0", np.uint8), count=width) for bits in packed_flags
+        )
+        is_always_constant &= is_constant > 0
+        is_ever_nonzero |= is_nonzero > 0
+    return np.flatnonzero(is_always_constant & is_ever_nonzero).tolist()

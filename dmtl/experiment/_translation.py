@@ -1,4 +1,4 @@
-"""Replace the aliases in a configuration by dmtl's own names. Each new spec keeps the sentence that says so."""
+"""Replace the aliases in a configuration by dmtl's own names. Each new spec carries a sentence that explains this."""
 
 from __future__ import annotations
 
@@ -17,24 +17,24 @@ def translate(kind: str, spec: Spec) -> Spec:
     alias = None if isinstance(spec, Given) else look_up_alias(kind, spec["name"])
     if alias is None:
         return spec
-    implied = parse(alias.component, kind)
-    if "" in spec and len(implied) > 1:  # A value without a key is that of the first setting.
-        implied.pop(next(iter(settings(kind, implied["name"]))), None)
+    implied_spec = parse(alias.component, kind)
+    if "" in spec and len(implied_spec) > 1:  # A value without a key sets the first setting.
+        implied_spec.pop(next(iter(settings(kind, implied_spec["name"]))), None)
     noun = "loss" if kind == "task" else kind
     screen = f" with the screen {alias.screen!r}" if alias.screen else ""
     sentence = f"{spec['name']!r} runs as the {noun} {alias.component!r}{screen}. {alias.difference}"
-    return Explained({**implied, **spec, "name": implied["name"]}, sentence.strip())
+    return Explained({**implied_spec, **spec, "name": implied_spec["name"]}, sentence.strip())
 
 
 def translate_components(components: Mapping[str, Any]) -> dict[str, Any]:
-    """Translate the settings of a configuration that hold specs.
+    """Return the component settings of a configuration with every alias replaced by dmtl's name.
 
-    Papers divide things otherwise than dmtl: their method may include a screen, and their attack may be a poison.
+    Papers classify components differently: their method may include a screen, and their attack may be data poisoning.
     """
-    translated = dict(components)
+    specs = dict(components)
     for key, spec in components.items():
         if isinstance(spec, dict):
-            translated[key] = translate(key.replace("_", "-"), spec)
+            specs[key] = translate(key.replace("_", "-"), spec)
     *pre_screens, screen = components["screen"]
     screen = translate("screen", screen)
     method_name = components["algorithm"]["name"]
@@ -45,15 +45,16 @@ def translate_components(components: Mapping[str, Any]) -> dict[str, Any]:
                 f"{method_name!r} includes the screen {alias.screen!r}, and the screen is {screen['name']!r}. "
                 f"Use --algorithm {alias.component}."
             )
-        method = translated["algorithm"]
-        of_screen = [key for key in method if key in (*BUDGETS, *settings("screen", alias.screen))]
-        screen = screen | {"name": alias.screen} | {key: method.pop(key) for key in of_screen}
-    translated["screen"] = [*(translate("pre-screen", spec) for spec in pre_screens), screen]
-    translated["byzantine"] = [_translate_group(group) for group in components["byzantine"]]
-    return translated
+        method = specs["algorithm"]
+        screen_keys = [key for key in method if key in (*BUDGETS, *settings("screen", alias.screen))]
+        screen = screen | {"name": alias.screen} | {key: method.pop(key) for key in screen_keys}
+    specs["screen"] = [*(translate("pre-screen", spec) for spec in pre_screens), screen]
+    specs["byzantine"] = [_translate_group(group) for group in components["byzantine"]]
+    return specs
 
 
 def _translate_group(group: Mapping[str, Any]) -> dict[str, Any]:
+    """Translate the attack and poison of a Byzantine group. An attack that names a poison becomes the poison."""
     faults = {kind: translate(kind, group[kind]) for kind in ("attack", "poison") if group.get(kind)}
     attack = faults.get("attack")
     if attack and "poison" not in faults and attack["name"] not in BUILTIN["attack"]:

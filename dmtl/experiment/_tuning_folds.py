@@ -1,4 +1,4 @@
-"""The folds of ``--tune``: which runs have them, and the task of a rank in each.
+"""Decide whether ``--tune`` uses cross-validation, and build the task of a rank for each fold.
 
 A rank divides its training rows after they have been scaled, so folds need no agreement between ranks.
 """
@@ -30,11 +30,11 @@ __all__ = ["assign_folds", "choose_folds", "choose_trial_solver", "make_fold_bui
 
 _FOLDS = 5
 _TRIAL_RHO = 0.2
-"""The first rho of ADMM on a path. With less, the strong first penalty keeps all models at 0, and rho overshoots."""
+"""ADMM's initial rho in trials. If smaller, the strong first penalty keeps all models at 0, and rho overshoots."""
 _CONVEX_LOSSES = ("least-squares", "logistic", "softmax", "hinge", "poisson", "negative-binomial")
 _USUAL_STEPS = 1000
 _USUAL_ROUNDS = 5000
-"""What cross-validation usually stays below: the steps of a method with exact sums, and the rounds of any other."""
+"""Typical upper bounds on cross-validation: in steps for a method with exact sums, and in rounds for any other."""
 _NO_FOLD = -1
 
 
@@ -42,11 +42,11 @@ def choose_folds(config: Config, method: Method, info: GraphInfo, has_byzantine:
     """Decide the setting ``tune_folds`` of a run with ``--tune``."""
     if true_format(config) < FIRST_FORMAT_WITH_TUNING_FOLDS:
         return Decision("tune_folds", None, "settings of this format are tuned on one split.")
-    bound = method if info.topology.directed else method._bind_to_graph(info)
-    has_sums = Needs.STATIC in bound.needs
+    bound_method = method if info.topology.directed else method._bind_to_graph(info)
+    has_exact_sums = Needs.STATIC in bound_method.needs
     obstacles = {
         "Byzantine ranks or a screen": has_byzantine
-        or (not (screen.linear or has_sums or Needs.UNSCREENED in bound.needs)),
+        or (not (screen.linear or has_exact_sums or Needs.UNSCREENED in bound_method.needs)),
         "agreement=trusting": config.agreement != "robust",
         "a method or a screen that holds out rows": screen.needs_held_out or method.needs_held_out or method.holds_out,
     }
@@ -62,10 +62,10 @@ def choose_folds(config: Config, method: Method, info: GraphInfo, has_byzantine:
     if obstacle or config.held_out or info.topology.directed or not (is_convex and is_penalty):
         reason = "--tune uses one split; folds are for convex penalties without attackers, screens or held-out rows."
         return Decision("tune_folds", 1, reason)
-    needed = _USUAL_STEPS * max(len(info.roots), 2) if has_sums else _USUAL_ROUNDS
+    required_rounds = _USUAL_STEPS * max(len(info.roots), 2) if has_exact_sums else _USUAL_ROUNDS
     if convergence.usual_steps:
-        needed = convergence.usual_steps * convergence.averages_per_step * len(info.roots)
-    if 0 < config.rounds < needed:
+        required_rounds = convergence.usual_steps * convergence.averages_per_step * len(info.roots)
+    if 0 < config.rounds < required_rounds:
         warning = (
             f"{config.rounds} rounds are too few for cross-validation, so --tune makes short trials on one split, "
             "which can choose badly. Leave out --rounds."
@@ -75,7 +75,7 @@ def choose_folds(config: Config, method: Method, info: GraphInfo, has_byzantine:
 
 
 def choose_trial_solver(algorithm: Algorithm[Any]) -> Algorithm[Any]:
-    """Return the fastest algorithm with the same minimiser, which is all that a trial needs of a method."""
+    """Return the fastest algorithm that has the same minimiser, since a trial needs only the minimiser."""
     solver: Any = algorithm._convergence.trial_solver or algorithm
     if type(solver) in (Replicated, Alternating):
         return Alternating(solver.penalty, solver.info, first_rho=_TRIAL_RHO)
@@ -83,57 +83,59 @@ def choose_trial_solver(algorithm: Algorithm[Any]) -> Algorithm[Any]:
 
 
 def assign_folds(
-    data: Dataset, folds: int, rng: np.random.Generator, stratified: bool = True, keeps_classes: bool = False
+    data: Dataset, fold_count: int, rng: np.random.Generator, is_stratified: bool = True, keeps_classes: bool = False
 ) -> NDArray[np.int64]:
     """Return the fold (m,) in which each training row is held out.
 
-    Groups stay whole. One without which a fold would have no rows is in no fold and gets -1. The only event of a task
-    is held out like any other row, since nothing else shows what it costs to rule events out. Earlier formats have
-    ``keeps_classes``, and never hold out the last row of a class.
+    Groups stay whole. If holding out a group would leave no training rows, the group is in no fold and gets -1. A
+    task's only row of a rare class is held out like any other, since nothing else shows the loss of a model that rules
+    this class out. Earlier formats set ``keeps_classes``, and never hold out the last row of a class.
     """
-    rows = len(data.y)
-    groups = np.arange(rows) if data.split_groups is None else data.split_groups
-    _, first_rows, members = np.unique(groups, return_index=True, return_inverse=True)
-    labels = data.y if data.classes else np.zeros(rows)
+    row_count = len(data.y)
+    groups = np.arange(row_count) if data.split_groups is None else data.split_groups
+    _, first_rows, group_of_row = np.unique(groups, return_index=True, return_inverse=True)
+    labels = data.y if data.classes else np.zeros(row_count)
     order = rng.permutation(len(first_rows))
-    if stratified:
+    if is_stratified:
         order = order[labels[first_rows[order]].argsort(kind="stable")]
-    assigned: NDArray[np.int64] = order.argsort()[members] % folds
-    has_weight = np.ones(rows, bool) if data.weights is None else data.weights.train > 0
-    labels = labels if keeps_classes else np.zeros(rows)
+    fold_of_row: NDArray[np.int64] = order.argsort()[group_of_row] % fold_count
+    has_weight = np.ones(row_count, bool) if data.weights is None else data.weights.train > 0
+    labels = labels if keeps_classes else np.zeros(row_count)
     for label in np.unique(labels[has_weight]):
-        in_class = has_weight & (labels == label)
-        if not np.ptp(assigned[in_class]):
-            assigned[members == members[in_class.argmax()]] = _NO_FOLD
-    return assigned
+        is_in_class = has_weight & (labels == label)
+        if not np.ptp(fold_of_row[is_in_class]):
+            fold_of_row[group_of_row == group_of_row[is_in_class.argmax()]] = _NO_FOLD
+    return fold_of_row
 
 
 def make_fold_builder(data: Dataset, config: Config, rank: int) -> Callable[[TaskSettings, int], Task]:
-    """Return a cached function from task settings and a fold to the task of a rank with these ``data``."""
+    """Return a cached function that builds a rank's task from task settings and the number of a fold."""
     # Tasks with the same rows hold out the same ones, or each would learn its held-out noise from the others.
     is_shared = config.shared_rows == "together"
     rng = stream(config.seed, Purpose.PARTITION, 0 if is_shared else rank, 1)
     keeps_classes = true_format(config) < FIRST_FORMAT_WITH_RARE_EVENTS
-    assigned = assign_folds(data, config.tune_folds or 1, rng, not is_shared, keeps_classes)
+    fold_of_row = assign_folds(data, config.tune_folds or 1, rng, not is_shared, keeps_classes)
 
     @cache
-    def build(settings: Any, fold: int) -> Any:
+    def build_fold_task(settings: Any, fold: int) -> Any:
         if can_change_ridge(settings) and settings.l2:
-            return build(replace(settings, l2=0.0), fold).ridged(settings)
-        return settings.build(_hold_out(data, assigned == fold))
+            return build_fold_task(replace(settings, l2=0.0), fold).ridged(settings)
+        return settings.build(_hold_out(data, fold_of_row == fold))
 
-    return build
+    return build_fold_task
 
 
-def _hold_out(data: Dataset, is_held: Mask) -> Dataset:
-    """Return the data with these training rows as the held-out ones."""
-    kept = np.flatnonzero(~is_held)
-    held = np.flatnonzero(is_held)
-    changes = dict[str, Any](x=data.x[kept], y=data.y[kept], held_x=data.x[held], held_y=data.y[held])
+def _hold_out(data: Dataset, is_held_out: Mask) -> Dataset:
+    """Return the data with the training rows marked in ``is_held_out`` moved to the held-out rows."""
+    training_rows = np.flatnonzero(~is_held_out)
+    held_out_rows = np.flatnonzero(is_held_out)
+    changes = dict[str, Any](
+        x=data.x[training_rows], y=data.y[training_rows], held_x=data.x[held_out_rows], held_y=data.y[held_out_rows]
+    )
     for name in ("half", "groups", "split_groups"):
         if (column := getattr(data, name)) is not None:
-            changes[name] = column[kept]
+            changes[name] = column[training_rows]
     for name in ("origin", "weights", "exposure"):
         if (values := getattr(data, name)) is not None:
-            changes[name] = values._replace(train=values.train[kept], held=values.train[held])
+            changes[name] = values._replace(train=values.train[training_rows], held=values.train[held_out_rows])
     return replace(data, **changes)

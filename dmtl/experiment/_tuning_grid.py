@@ -52,12 +52,12 @@ class TuningGrid:
 
     @property
     def folds(self) -> int:
-        """The number of folds; 1 for a single split."""
+        """The number of folds, which is 1 for a single split."""
         return self.config.tune_folds or 1
 
     @property
     def _loss_unit(self) -> float:
-        """The loss of tossing a coin, for classes and counts; see ``Voted``."""
+        """The loss log(2) of a coin toss for classes and counts, and 0 for other targets; see ``Voted``."""
         has_unit = (self.config.task or {}).get("name") in ("logistic", "softmax", "hinge", *COUNT_LOSSES)
         return log(2) if has_unit and true_format(self.config) >= FIRST_FORMAT_WITH_RARE_EVENTS else 0.0
 
@@ -77,16 +77,16 @@ class TuningGrid:
 
     @property
     def rounds_per_trial(self) -> int:
-        """The fixed length of a trial where ranks distrust each other; 0 if trials run until convergence."""
+        """The fixed length of a trial if ranks distrust each other, or 0 if trials run until convergence."""
         uses_screen = not self.screen.linear and not self.algorithm.needs & (Needs.UNSCREENED | Needs.STATIC)
-        distrust = (self.has_byzantine or uses_screen) and self.method._sharing is not Sharing.NOTHING
-        return TRIAL_BESIDE if self._robust and distrust else 0
+        has_distrust = (self.has_byzantine or uses_screen) and self.method._sharing is not Sharing.NOTHING
+        return TRIAL_BESIDE if self._robust and has_distrust else 0
 
     @property
     def total_rounds(self) -> int:
         """The rounds that all trials of a fixed length take, with one round each for the vote."""
-        trials = sum(len(path.labels) for path in self._candidates.paths)
-        return trials * (self.rounds_per_trial + 1)
+        trial_count = sum(len(path.labels) for path in self._candidates.paths)
+        return trial_count * (self.rounds_per_trial + 1)
 
     @property
     def _fold_stop(self) -> str:
@@ -95,35 +95,35 @@ class TuningGrid:
             return HINGE
         return ADMM_TRIAL if choose_trial_solver(self.algorithm)._convergence.settles_abruptly else FOLD_TRIAL
 
-    def configure(self, indices: Indices, final: bool) -> tuple[Config, Method, TaskSettings]:
+    def configure(self, indices: Indices, is_final: bool) -> tuple[Config, Method, TaskSettings]:
         """Return the configuration, method and task settings of one variant.
 
         The final run trains on the held-out rows too, unless the screen or the method validates models on them.
         """
         method, task = self._candidates.at(indices, self.method, self.task)
-        validates = self.screen.needs_held_out or method.needs_held_out or method.holds_out
-        held_out = 0.0 if final and not validates else self.config.held_out
+        needs_held_out = self.screen.needs_held_out or method.needs_held_out or method.holds_out
+        held_out = 0.0 if is_final and not needs_held_out else self.config.held_out
         trial_stop = "" if self.rounds_per_trial else TRIAL
         if self.folds > 1:  # Each rank takes its folds from the rows of the final run.
             held_out = 0.0
             trial_stop = self._fold_stop
-        stop = self.config.stop if final else trial_stop
+        stop = self.config.stop if is_final else trial_stop
         return msgspec.structs.replace(self.config, tune="", held_out=held_out, stop=stop), method, task
 
-    def _list_shaped_choices(self, choose: Callable[[Indices, bool], Choice]) -> list[Choice]:
-        """Return the variants whose messages may differ in shape, because of a count or of the solver of trials."""
+    def _list_shaped_choices(self, make_choice: Callable[[Indices, bool], Choice]) -> list[Choice]:
+        """Return the variants whose messages may differ in shape, through an integer setting or the trial solver."""
         paths = self._candidates.paths
         points = [*product(*(range(len(path.labels)) if path.counts else [path.first] for path in paths))]
-        trials = [choose((*indices, 0), False) for indices in points if self.folds > 1]
-        return [*(choose(indices, True) for indices in points), *trials]
+        trials = [make_choice((*indices, 0), False) for indices in points if self.folds > 1]
+        return [*(make_choice(indices, True) for indices in points), *trials]
 
-    def _find_largest_shape(self, parameters: int, choices: list[Choice]) -> tuple[int, int]:
+    def _find_largest_shape(self, parameter_count: int, choices: list[Choice]) -> tuple[int, int]:
         """Return a shape that holds the messages of all variants. Raises CompatibilityError if padding cannot help."""
-        vectors, lengths = map(set, zip(*(method.message_shape(task) for method, task in choices), strict=True))
+        vector_counts, lengths = map(set, zip(*(method.message_shape(task) for method, task in choices), strict=True))
         obstacles = {
-            "the number of parameters": any(task.dim != parameters for _, task in choices),
+            "the number of parameters": any(task.dim != parameter_count for _, task in choices),
             "the size of messages, and with Byzantine ranks or a screen each rank chooses for itself": (
-                len(vectors) * len(lengths) > 1 and self.rounds_per_trial
+                len(vector_counts) * len(lengths) > 1 and self.rounds_per_trial
             ),
             "the length of the vectors that ranks average": (
                 len(lengths) > 1 and Needs.UNSCREENED not in self.algorithm.needs
@@ -133,25 +133,29 @@ class TuningGrid:
             raise CompatibilityError(
                 f"--tune {self.config.tune} changes {obstacle}. Compare the values by 'dmtl study'."
             )
-        return max(vectors), max(lengths)
+        return max(vector_counts), max(lengths)
 
     def add_trials(
-        self, method: Algorithm[Any], task: Task, choose: Callable[[Indices, bool], Choice], reach: Callable[[], Reach]
+        self,
+        method: Algorithm[Any],
+        task: Task,
+        make_choice: Callable[[Indices, bool], Choice],
+        get_reach: Callable[[], Reach],
     ) -> Algorithm[Any]:
         """Return the method that runs the trials and then the best variant.
 
-        ``method`` and ``task`` are those of a rank in the final run, ``choose`` returns them for any variant, and
-        ``reach`` describes how ranks average over the network.
+        ``method`` and ``task`` are those of a rank in the final run, ``make_choice`` returns the same pair for any
+        variant, and ``get_reach`` returns the graph's parameters for averages over all ranks.
         """
-        averages = method.message_shape(task)[0] and not self.rounds_per_trial
-        choices = self._list_shaped_choices(choose)
+        needs_averages = method.message_shape(task)[0] and not self.rounds_per_trial
+        choices = self._list_shaped_choices(make_choice)
         shape = self._find_largest_shape(task.dim, choices)
-        is_padded = any(variant.message_shape(own_task) != shape for variant, own_task in choices)
-        arguments = (method, self._candidates.paths, choose, shape, reach() if averages else Reach())
+        is_padded = any(variant.message_shape(variant_task) != shape for variant, variant_task in choices)
+        arguments = (method, self._candidates.paths, make_choice, shape, get_reach() if needs_averages else Reach())
         if self._robust:
             rounds = 0 if self.config.stop else self.config.rounds
-            voted = Voted(
+            voting_method = Voted(
                 *arguments, self.rounds_per_trial, rounds, self.folds, is_padded=is_padded, unit=self._loss_unit
             )
-            return swept(voted, self.config.tune, task)
+            return swept(voting_method, self.config.tune, task)
         return Tuned(*arguments, is_padded=is_padded)

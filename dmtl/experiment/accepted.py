@@ -1,8 +1,8 @@
 """Find out which options a method supports with its defaults: a screen, compression, lossy links, a user's own loop.
 
 A table of these facts could disagree with the checks of a run. So a small run is planned with and without each option,
-and the method supports the option if the checks neither refuse it nor add a warning. The screen is ``auto``, which
-warns of every method that it cannot defend; ``tests/contracts/test_defence.py`` attacks all others.
+and the method supports the option if the checks neither refuse it nor add a warning. The screen tried is ``auto``,
+which warns of every method that it cannot defend. ``tests/contracts/test_defence.py`` attacks all other methods.
 """
 
 from __future__ import annotations
@@ -28,28 +28,30 @@ OWN_LOOP = "own loop"
 """The one option that is not a setting of a run: ``dmtl.join(method=NAME)``."""
 
 _SMALL = MappingProxyType({"data": "synthetic:features=3,rows=20", "ranks": 4, "topology": "complete", "rounds": 999})
-"""It is only planned. It is long, so that no method warns that it would not finish."""
+"""A small run that is planned but never started. It has many rounds, so that no method warns of having too few."""
 
 
 def accepted(method: str) -> list[str] | None:
     """Return the options that a method supports, or None if it cannot be planned with its defaults."""
-    baseline = _try_plan(method, {})
-    if baseline is None:
+    default_plan = _try_plan(method, {})
+    if default_plan is None:
         return None
-    if not baseline.node(0).message_shape[0]:  # It sends nothing, so no option has an effect.
+    if not default_plan.node(0).message_shape[0]:  # The method sends nothing, so no option has an effect.
         return []
-    tried = {option: _try_plan(method, settings) for option, settings in OPTIONS.items()}
-    supported = [option for option, run in tried.items() if run and set(run.warnings) <= set(baseline.warnings)]
+    plans = {option: _try_plan(method, settings) for option, settings in OPTIONS.items()}
+    supported_options = [
+        option for option, run in plans.items() if run and set(run.warnings) <= set(default_plan.warnings)
+    ]
     cls = find("algorithm", method)
     if issubclass(cls, InnerOuter) or has_form(cls):
-        supported.append(OWN_LOOP)
-    return supported
+        supported_options.append(OWN_LOOP)
+    return supported_options
 
 
 def recovery_of(method: str) -> Recovery | None:
-    """Return what the survivors do when a rank dies, or None if the method sends nothing or cannot be planned."""
-    baseline = _try_plan(method, {})
-    return baseline.algorithm.recovery if baseline and baseline.node(0).message_shape[0] else None
+    """Return a method's way to recover from a dead rank, or None if it sends nothing or cannot be planned."""
+    default_plan = _try_plan(method, {})
+    return default_plan.algorithm.recovery if default_plan and default_plan.node(0).message_shape[0] else None
 
 
 def _try_plan(method: str, settings: Mapping[str, str]) -> Plan | None:

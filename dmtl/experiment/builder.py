@@ -1,4 +1,4 @@
-"""Build the tasks of a process: in node batches where ranks have equally many rows, and once for all tuned ridges.
+"""Build the tasks of a process, in batches of ranks with equally many rows, and only once for all tuned ridges.
 
 A batch of tasks comes from the ordinary ``build``, called with ``Batched`` rows. Its first task is also built alone,
 and if any bit differs, every task of the batch is built alone.
@@ -30,7 +30,7 @@ _LINEAR = (LeastSquares, Logistic, Softmax)
 
 
 class Builder:
-    """Builds the task of a rank from its data. With ``tuned``, the same rows will be requested with several ridges."""
+    """A factory of the ranks' tasks. ``is_tuned`` says that the same rows will be requested with several ridges."""
 
     def __init__(self, tuned: bool) -> None:
         self._tuned = tuned
@@ -49,19 +49,19 @@ class Builder:
         return task
 
     def _share_test_rows(self, task: RowTask) -> None:
-        """Let a new task use the last one's test rows if they are equal, so that a process holds them only once."""
-        own = task.parts.test
-        if type(own) is type(self._test_part) and all(map(_equal_values, own, self._test_part)):
+        """Let a new task reuse the previous task's test rows if they are equal, so that they are stored only once."""
+        test_part = task.parts.test
+        if type(test_part) is type(self._test_part) and all(map(_equal_values, test_part, self._test_part)):
             object.__setattr__(task, "parts", task.parts._replace(test=self._test_part))
         self._test_part = task.parts.test
 
     def _build(self, data: Datasets, settings: TaskSettings, rank: int) -> Any:
-        linear: Any = settings
-        if not can_change_ridge(linear):
+        linear_settings: Any = settings
+        if not can_change_ridge(linear_settings):
             return settings.build(data.dataset(rank))
         if self._tuned:
-            return self._get_builder(data, _without_ridge(linear))(rank).ridged(linear)
-        return self._get_builder(data, linear)(rank)
+            return self._get_builder(data, _without_ridge(linear_settings))(rank).ridged(linear_settings)
+        return self._get_builder(data, linear_settings)(rank)
 
     def _get_builder(self, data: Datasets, settings: TaskSettings) -> Any:
         """Return a function from a rank to its task, which builds whole blocks of ranks at once."""
@@ -86,13 +86,13 @@ class Builder:
                             f"the construction of {len(ranks)} tasks", f"rank {ranks[0]} gets other bits alone"
                         )
 
-            build = BatchedCache(build_one, build_many, self.ranks or data.ranks, data.block)
-            self._builders[key] = cache(build) if self._tuned else build
+            batched_builder = BatchedCache(build_one, build_many, self.ranks or data.ranks, data.block)
+            self._builders[key] = cache(batched_builder) if self._tuned else batched_builder
         return self._builders[key]
 
 
 def can_change_ridge(settings: Any) -> bool:
-    """Return whether the tasks of these settings can be derived from those without a ridge."""
+    """Return whether the tasks of these settings can be derived from the tasks without a ridge."""
     return type(settings) in _LINEAR and not isinstance(settings.l2, str)
 
 
@@ -124,8 +124,8 @@ def _equal_bits(left: Any, right: Any) -> bool:
     if isinstance(left, tuple):
         return all(map(_equal_bits, left, right))
     if isinstance(left, np.ndarray):
-        ours, theirs = (
+        left_layout, right_layout = (
             (array.shape, array.dtype, array.flags.forc, array.flags.fnc, array.tobytes()) for array in (left, right)
         )
-        return ours == theirs
+        return left_layout == right_layout
     return bool(left == right)

@@ -1,8 +1,8 @@
 """Checks of a run before round 0: whether method, screen, graph, links and tasks are compatible.
 
-Components declare their requirements. ``check_run`` examines what is the same on all ranks, and ``on_rank`` examines
-the task of one rank. An incompatible choice raises a CompatibilityError that names an alternative. A doubtful choice
-gives a warning, and an *objection* is an error that ``--force`` turns into a warning.
+Components declare their requirements. ``check_run`` examines the components that all ranks share, and ``on_rank``
+examines the task of one rank. An incompatible choice raises a CompatibilityError that names an alternative. A doubtful
+choice gives a warning, and an *objection* is an error that ``--force`` turns into a warning.
 """
 
 from __future__ import annotations
@@ -90,14 +90,18 @@ def check_run(
     config: Config,
     is_auto: bool = False,
 ) -> list[str]:
-    """Check everything that is the same on all ranks, and return the warnings. The screen ``is_auto`` or named."""
+    """Check the components that all ranks share, and return the warnings.
+
+    ``is_auto`` says whether ``--screen auto`` has chosen the screen.
+    """
     warnings = _check_common(method, screen, topology, byzantine, config)
     warnings += warn_of_exposure(method, screen, byzantine, config, is_auto)
     warnings += _check_links(method, conditions, config)
     if changing:
         warnings += check_changing(screen, changing, byzantine, config)
     if changing and not byzantine and not (method.needs & (Needs.UNSCREENED | Needs.EDGEWISE) or config.personalise):
-        warnings += warn_of_small_draws(screen, topology, changing, config)  # An attacked run has no guarantee instead.
+        # An attacked run loses its guarantee instead.
+        warnings += warn_of_small_draws(screen, topology, changing, config)
     warnings += _check_wrappers(method, conditions, byzantine, config)
     warnings += _check_cnn(config)
     if method.self_contained:
@@ -109,9 +113,9 @@ def check_run(
     return warnings
 
 
-def has_plain_links(topology: Topology, changes: bool, compressor: Compressor | None) -> bool:
-    """Return whether the links are plain, as ``Method.for_links`` defines it. ``changes``: the graph varies."""
-    return not (changes or topology.directed or (compressor and compressor.coarse))
+def has_plain_links(topology: Topology, is_time_varying: bool, compressor: Compressor | None) -> bool:
+    """Return whether the graph is static and undirected, with no coarse compression; see ``Method.for_links``."""
+    return not (is_time_varying or topology.directed or (compressor and compressor.coarse))
 
 
 def _check_common(
@@ -119,34 +123,34 @@ def _check_common(
 ) -> list[str]:
     """Check method, screen and graph against each other, and return the warnings."""
     name = config.algorithm["name"]
-    graph = config.topology["name"]
+    graph_name = config.topology["name"]
     if Needs.UNDIRECTED in method.needs and topology.directed:
         raise CompatibilityError(
-            f"{name!r} needs an undirected graph and {graph!r} is directed. "
+            f"{name!r} needs an undirected graph and {graph_name!r} is directed. "
             f"Use {methods_without(Needs.UNDIRECTED)}, or make the links go both ways."
         )
     # Uniform weights are doubly stochastic on a regular graph, but not in the rounds of a changing one.
-    uneven = config.time_varying is not None and config.weights == "uniform"
-    if Needs.DOUBLY_STOCHASTIC in method.needs and (uneven or not _columns_sum_to_one(topology)):
+    has_uneven_weights = config.time_varying is not None and config.weights == "uniform"
+    if Needs.DOUBLY_STOCHASTIC in method.needs and (has_uneven_weights or not _columns_sum_to_one(topology)):
         raise CompatibilityError(
-            f"{name!r} needs weights whose columns sum to one; {config.weights!r} on {graph!r} has others. "
+            f"{name!r} needs weights whose columns sum to one; {config.weights!r} on {graph_name!r} has others. "
             f"Use --weights metropolis."
         )
-    forced = []
+    warnings = []
     if Needs.UNSCREENED not in method.needs:
-        forced = _raise_unless_forced(object_to_graph(screen, topology, byzantine, config), config)
+        warnings = _raise_unless_forced(object_to_graph(screen, topology, byzantine, config), config)
         shortfalls = describe_shortfalls(method, screen, topology, byzantine, config)
         if byzantine and ends_personalised(config):
-            forced += shortfalls
-        elif byzantine:  # Whoever injects more attackers than a screen withstands is measuring its breakdown.
-            forced += [mark(Kind.UNBOUNDED, BEYOND + shortfall) for shortfall in shortfalls]
+            warnings += shortfalls
+        elif byzantine:  # A user who injects more attackers than a screen withstands is measuring its breakdown.
+            warnings += [mark(Kind.UNBOUNDED, BEYOND + shortfall) for shortfall in shortfalls]
         else:
-            forced += _raise_unless_forced(shortfalls, config)
-    return [*forced, *_check_stability(method, topology, config)]
+            warnings += _raise_unless_forced(shortfalls, config)
+    return [*warnings, *_check_stability(method, topology, config)]
 
 
 def _check_cnn(config: Config) -> list[str]:
-    """Refuse the method that needs only gradients and still cannot train the CNN."""
+    """Refuse 'frank-wolfe' with the loss 'cnn', which it cannot train although it needs only gradients."""
     if (config.algorithm["name"], (config.task or {}).get("name")) != ("frank-wolfe", "cnn"):
         return []
     objection = (
@@ -162,32 +166,39 @@ def _check_unused(method: Method, config: Config) -> list[str]:
     """Warn of settings that are ignored by a method which learns its own ridge from all rows."""
     task = config.task or {}
     name = config.algorithm["name"]
-    given = [f"{key}={task[key]}" for key, neutral in _UNUSED.items() if key in task and task[key] not in neutral]
+    ignored_settings = [
+        f"{key}={task[key]}"
+        for key, neutral_values in _UNUSED.items()
+        if key in task and task[key] not in neutral_values
+    ]
     if config.start_from:
-        given.append("--start-from")
-    return [f"{name!r} learns its own prior from all rows, so {what} has no effect on its models." for what in given]
+        ignored_settings.append("--start-from")
+    return [
+        f"{name!r} learns its own prior from all rows, so {setting} has no effect on its models."
+        for setting in ignored_settings
+    ]
 
 
 def _check_links(method: Method, conditions: Conditions, config: Config) -> list[str]:
     """Check a method against late and lost messages, and return the warnings."""
     name = config.algorithm["name"]
-    fresh = Needs.FRESH in method.needs
-    if fresh and (config.asynchronous or conditions.link.age):
-        what = f"transport {config.transport!r}" if config.asynchronous else f"link {config.link!r}"
+    needs_fresh_messages = Needs.FRESH in method.needs
+    if needs_fresh_messages and (config.asynchronous or conditions.link.age):
+        obstacle = f"transport {config.transport!r}" if config.asynchronous else f"link {config.link!r}"
         raise CompatibilityError(
-            f"{name!r} needs every message in its own round, and {what} delivers messages of earlier rounds. "
+            f"{name!r} needs every message in its own round, and {obstacle} delivers messages of earlier rounds. "
             f"Use {methods_without(Needs.FRESH)}, or --transport sync."
         )
-    changes = {
+    disruptions = {
         "a time-varying graph": config.time_varying,
         "a split": conditions.splits,
         "a rank that joins later": conditions.joins or conditions.later,
         f"link {config.link!r}": conditions.link.drop,
     }
-    if Needs.STATIC in method.needs and any(changes.values()):
-        what = next(what for what, present in changes.items() if present)
+    if Needs.STATIC in method.needs and any(disruptions.values()):
+        obstacle = next(obstacle for obstacle, is_present in disruptions.items() if is_present)
         raise CompatibilityError(
-            f"{name!r} needs every link in every round, and there is {what}. "
+            f"{name!r} needs every link in every round, and there is {obstacle}. "
             f"Leave it out, or use {methods_without(Needs.STATIC)}."
         )
     if config.time_varying and conditions.link.age:
@@ -207,13 +218,13 @@ def _check_links(method: Method, conditions: Conditions, config: Config) -> list
             "join, split, time-varying and link age count common rounds, and asynchronous ranks have none. "
             "Use --transport sync, or link delay, jitter and drop."
         )
-    if fresh and conditions.link.drop and not method.tolerates_loss:
+    if needs_fresh_messages and conditions.link.drop and not method.tolerates_loss:
         return [f"{name!r} needs every message; lost ones change its limit, and the error stays."]
     return []
 
 
 def _check_wrappers(method: Method, conditions: Conditions, byzantine: Collection[int], config: Config) -> list[str]:
-    """Check a method against --private, --stream and --stop, and return the warnings."""
+    """Check a method against --private, --stream, --tune and --stop, and return the warnings."""
     if config.private:
         _check_private(method, config)
     if config.stream:
@@ -233,9 +244,9 @@ def _check_private(method: Method, config: Config) -> None:
     if config.stream and isinstance(method, wrappers.Serving):
         raise CompatibilityError(f"{name!r} does not combine --stream with --private. Leave one of them out.")
     if not (method.step_size or trains_private_layers(method)):
-        fix = f"Give one: {name}:step_size=0.1." if method.step_size is None else "Use 'diffusion:step_size=0.1'."
+        remedy = f"Give one: {name}:step_size=0.1." if method.step_size is None else "Use 'diffusion:step_size=0.1'."
         raise CompatibilityError(
-            f"private layers are trained with the step size of the method, and {name!r} has none. {fix}"
+            f"private layers are trained with the step size of the method, and {name!r} has none. {remedy}"
         )
     if certifies(config.stop):
         raise CompatibilityError(
@@ -247,8 +258,8 @@ def _check_private(method: Method, config: Config) -> None:
 def _check_stream(method: Method, config: Config) -> None:
     name = config.algorithm["name"]
     # Methods that need every link work on all rows, except those that are made for streams.
-    whole = WHOLE if isinstance(method, wrappers.Serving) else WHOLE | Needs.STATIC
-    if method.needs & whole or method._sharing is Sharing.ROWS:
+    unsupported_needs = WHOLE if isinstance(method, wrappers.Serving) else WHOLE | Needs.STATIC
+    if method.needs & unsupported_needs or method._sharing is Sharing.ROWS:
         raise CompatibilityError(
             f"{name!r} works on all of a rank's rows at once, and --stream shows it a few at a time. "
             f"Use {methods_without(WHOLE | Needs.STATIC)}, or leave out --stream."
@@ -269,24 +280,25 @@ def _check_tune(method: Method, conditions: Conditions, byzantine: Collection[in
             f"{config.algorithm['name']!r} learns its ridge and its strengths from the data. Leave out --tune."
         )
     # With Byzantine ranks each rank chooses for itself, and exact sums make no sense across different settings.
-    votes = config.agreement == "robust" and Needs.STATIC not in method.needs
+    is_voted = config.agreement == "robust" and Needs.STATIC not in method.needs
     obstacles = {
         f"{config.algorithm['name']!r}, which sees all data": method._sharing is Sharing.ROWS,
         "--stream, which shows each row once": config.stream,
         "--compress": config.compressor,
         f"--stop {config.stop}": config.stop and parse_stop(config.stop).figure != SETTLED,
-        f"Byzantine rank {min(byzantine, default=0)}, which could decide alone": byzantine and not votes,
+        f"Byzantine rank {min(byzantine, default=0)}, which could decide alone": byzantine and not is_voted,
         unreliable(conditions, config): unreliable(conditions, config),
     }
-    if obstacle := next((name for name, present in obstacles.items() if present), ""):
+    if obstacle := next((name for name, is_present in obstacles.items() if is_present), ""):
         raise CompatibilityError(
             f"--tune lets all ranks choose settings, and there is {obstacle}. Leave one of them out."
         )
 
 
 def _check_stop(method: Method, conditions: Conditions, byzantine: Collection[int], config: Config) -> list[str]:
-    figure = parse_stop(config.stop).figure
-    if figure == GAP and (not isinstance(method, wrappers.Certified) or Needs.UNSCREENED not in method.needs):
+    """Check that all ranks can apply the stopping criterion together, and return the warnings."""
+    criterion = parse_stop(config.stop).figure
+    if criterion == GAP and (not isinstance(method, wrappers.Certified) or Needs.UNSCREENED not in method.needs):
         raise CompatibilityError(
             f"{config.algorithm['name']!r} has no certificate: its ranks cannot bound how far the objective is above "
             f"its minimum. Use --stop settled=0.1%, or 'mocha', 'dmtrl' or a replicated form, as of plain "
@@ -299,18 +311,19 @@ def _check_stop(method: Method, conditions: Conditions, byzantine: Collection[in
         raise CompatibilityError(
             f"--stop {config.stop} asks all ranks in the same round, and there is {obstacle}. Leave one of them out."
         )
-    if figure.startswith("held_out") and not config.held_out:
+    if criterion.startswith("held_out") and not config.held_out:
         raise CompatibilityError(f"--stop {config.stop} needs held-out rows. Add --held-out 0.3.")
     if byzantine:
         attacker = f"Byzantine rank {min(byzantine)}"
-        proves = ", and its bound proves nothing" if figure == GAP else ""
-        return [f"--stop trusts every rank: {attacker} may end the run too soon or never{proves}."]
+        caveat = ", and its bound proves nothing" if criterion == GAP else ""
+        return [f"--stop trusts every rank: {attacker} may end the run too soon or never{caveat}."]
     return []
 
 
 def _check_compressor(
     method: Method, screen: Screen, compressor: Compressor, conditions: Conditions, config: Config
 ) -> list[str]:
+    """Check a compressor against the method, the screen and the links, and return the warnings."""
     name = config.algorithm["name"]
     codec = (config.compressor or {})["name"]
     if Needs.STATIC in method.needs:
@@ -367,7 +380,7 @@ def on_rank(
     task: Task,
     rank: int,
     config: Config,
-    honest: bool = True,
+    is_honest: bool = True,
     compressor: Compressor | None = None,
 ) -> None:
     """Check method and screen against the task of one rank.
@@ -377,7 +390,7 @@ def on_rank(
     if config.private:
         _check_layers(task, rank, config)
     _check_abilities(algorithm, task, rank, config)
-    if honest:
+    if is_honest:
         _raise_unless_forced(object_to_data(algorithm, screen, task, rank, config), config)
     if Needs.UNSCREENED not in algorithm.needs:
         check_screen(algorithm, screen, task, rank, config)
@@ -386,11 +399,12 @@ def on_rank(
             f"--stream shows a task a few rows at a time, which rank {rank}'s {name_task(task)} does not support. "
             f"Use the task {tasks_that_are(Windowed)}."
         )
-    if compressor and isinstance(algorithm, Algorithm):  # a central method sends nothing
+    if compressor and isinstance(algorithm, Algorithm):  # A central method sends nothing.
         _check_vectors(algorithm, task, config)
 
 
 def _check_abilities(algorithm: Algorithm[Any], task: Task, rank: int, config: Config) -> None:
+    """Raise CompatibilityError if a rank's task lacks something that the method needs, such as a proximal map."""
     name = config.algorithm["name"]
     method = algorithm._unwrap()
     for need, (ability, reason) in ABILITIES.items():
@@ -410,8 +424,10 @@ def _check_abilities(algorithm: Algorithm[Any], task: Task, rank: int, config: C
             f"{name!r} with score=held-out judges neighbours on held-out rows, and rank {rank} has none. "
             f"Give each task held-out rows, or leave out score."
         )
-    if certifies(config.stop) and (lack := cast(wrappers.CertifiedStop, algorithm).lacks(task)):
-        raise CompatibilityError(f"rank {rank} has no certificate for --stop, which needs {lack}. Or leave out --stop.")
+    if certifies(config.stop) and (requirement := cast(wrappers.CertifiedStop, algorithm).lacks(task)):
+        raise CompatibilityError(
+            f"rank {rank} has no certificate for --stop, which needs {requirement}. Or leave out --stop."
+        )
     if algorithm.step_size is None and not (method.steps_anywhere or isinstance(task, Smooth)):
         raise CompatibilityError(
             f"{name!r} takes its step size from the task, and rank {rank}'s {name_task(task)} has no smooth gradient. "
@@ -420,17 +436,17 @@ def _check_abilities(algorithm: Algorithm[Any], task: Task, rank: int, config: C
 
 
 def _check_layers(task: Task, rank: int, config: Config) -> None:
-    """Check that a rank's task has the private layers, and others to share."""
-    private = private_layers(config)
+    """Check that a rank's task has all layers that ``--private`` names, and at least one layer left to share."""
+    private_names = private_layers(config)
     if not task.layers:
         raise CompatibilityError(
             f"--private keeps layers on their rank, and {(config.task or {}).get('name', 'the task')!r} of rank {rank} "
             f"has none. Use the task 'mlp' or 'torch'."
         )
-    for name in private:
+    for name in private_names:
         if name not in task.layers:
             raise unknown("layer", name, task.layers)
-    if set(private) == set(task.layers):
+    if set(private_names) == set(task.layers):
         raise ConfigError("--private names all layers, and nothing is left to share. Use the algorithm 'local'.")
 
 
@@ -444,8 +460,8 @@ def _check_vectors(algorithm: Algorithm[Any], task: Task, config: Config) -> Non
 
 
 def _columns_sum_to_one(topology: Topology) -> bool:
-    links, values, own = topology.mixing
-    sums = own + np.bincount(links.source, values, links.size)
+    links, link_weights, self_weights = topology.mixing
+    sums = self_weights + np.bincount(links.source, link_weights, links.size)
     return bool(np.allclose(sums, 1.0, rtol=0, atol=1e-9))
 
 
@@ -455,16 +471,16 @@ def _check_stability(method: Method, topology: Topology, config: Config) -> list
         kind = "time-varying" if config.time_varying else "directed"
         risk = f"on a {kind} graph the method can diverge with this momentum or correction. Leave both to the default."
         return [risk] if method.needs_plain_links else []
-    least, most = method.stable_between
-    if (least, most) == (-1, 1) or topology.size == 1:
+    lower_limit, upper_limit = method.stable_between
+    if (lower_limit, upper_limit) == (-1, 1) or topology.size == 1:
         return []
-    lowest, highest = topology.mixing.extremes()
-    if least - 1e-9 <= lowest and highest <= most + 1e-9:
+    min_eigenvalue, max_eigenvalue = topology.mixing.extremes()
+    if lower_limit - 1e-9 <= min_eigenvalue and max_eigenvalue <= upper_limit + 1e-9:
         return []
     objection = (
         f"the method can diverge on {config.topology['name']!r}: with its settings the weights need eigenvalues "
-        f"between {least:.2f} and {most:.2f}, and they reach from {lowest:.2f} to {highest:.2f}. Lower its correction "
-        f"or its momentum, or add edges."
+        f"between {lower_limit:.2f} and {upper_limit:.2f}, and they reach from {min_eigenvalue:.2f} to "
+        f"{max_eigenvalue:.2f}. Lower its correction or its momentum, or add edges."
     )
     return _raise_unless_forced([objection], config)
 
@@ -477,7 +493,8 @@ def _check_coarse(method: Method, config: Config) -> list[str]:
         f"the method can diverge with this momentum or correction, which amplify what "
         f"{(config.compressor or {})['name']!r} leaves out. Leave both to the default, or use quantise:bits=4."
     )
-    # A correction that some graphs do not bear has diverged with nearly every coarse compressor, a momentum with few.
+    # A correction that is unstable on some graphs has diverged with nearly every coarse compressor, whereas momentum
+    # has diverged with few.
     return [risk] if method.stable_between == (-1, 1) else _raise_unless_forced([risk], config)
 
 

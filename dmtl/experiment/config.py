@@ -38,7 +38,7 @@ __all__ = [
 S = TypeVar("S", bound=msgspec.Struct)
 
 _SPELLED = (*SPEC_KEYS, "screen", "byzantine")
-"""The settings that may be given in several forms."""
+"""The settings that hold components, which may be given in several forms."""
 _HOUSEKEEPING = (
     *("name", "out", "overwrite", "transport", "ranks", "trace", "force", "place", "timeline", "twin", "baseline"),
     *("checkpoint_every", "on_failure", "patience", "stall_warn", "slow", "pace", "format", "interface", "returns"),
@@ -67,22 +67,22 @@ class ByzantineGroup(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     count: int | str = 0
     """The number of ranks to place in addition to ``ranks``, or a text such as ``"20%"`` or ``"2@hubs"``."""
     ranks: tuple[int | str, ...] = ()
-    """Ranks, or the names of their tasks. The configuration of a plan has only ranks."""
+    """The ranks, by number or by the name of their task. The configuration of a plan has only numbers."""
     attack: Spec | None = None
-    """What replaces their messages. With None, they send honest ones."""
+    """The attack that replaces the messages of these ranks. With None, they send honest messages."""
     poison: Spec | None = None
-    """What falsifies their training data. With None, they train on the true data."""
+    """The poisoning that falsifies the training data of these ranks. With None, they train on the true data."""
 
 
 class Planning(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True, omit_defaults=True):
-    """What the values of the settings do not show: who has chosen them, and what the planner has found.
+    """The facts that the values of the settings do not show: who chose them, and the planner's findings.
 
     A planned configuration has a value for every setting, and this record lets it plan the same run again. A user may
-    change its settings afterwards, so an entry that is true only for certain values names them.
+    change the settings afterwards, so an entry that holds only for certain values records these values.
     """
 
     stated_defaults: tuple[str, ...] = ()
-    """The settings that the user has given their default value, which the planner would otherwise be free to change."""
+    """The settings that the user has explicitly set to their default, so that the planner must not change them."""
     auto_defence: tuple[str, ...] = ()
     """The names of the method and of the screen that ``--screen auto`` has chosen for it."""
     has_fixed_length: bool = False
@@ -90,7 +90,7 @@ class Planning(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=
     chosen_rounds: int = 0
     """The number of rounds, if the planner has chosen it for a run without a stopping criterion."""
     last_third: int = 0
-    """The round from which the losses should have converged in a run of that length."""
+    """The round from which the losses should have converged in a run of ``chosen_rounds`` rounds."""
     can_personalise: bool = False
     """Whether the method and the tasks allow ``--personalise``."""
 
@@ -158,8 +158,8 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     start_from : str, optional
         The folder of a finished run whose models are the initial models of this one.
     eval_every : int, default=0
-        The rounds between two evaluations. With 0, there are about 50 in all, or ever fewer if the length of the run is
-        not known.
+        The rounds between two evaluations. With 0, there are about 50 in all, or the interval keeps growing if the
+        length of the run is not known.
     seed : int, default=0
         The seed of all random choices.
     dtype : {"float64", "float32"}, default="float64"
@@ -228,7 +228,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         How tasks with the same rows, such as several targets, divide them. By default a row is a test row of all or of
         none. With ``"apart"``, as up to release 0.5.0, each task draws its own, and test errors are too low.
     twin : bool, default=True
-        Whether a run with an attack is also played with silent Byzantine ranks, which doubles the work. Without that,
+        Whether a run with an attack is also repeated with silent Byzantine ranks, which doubles the work. Without that,
         the harm of the attack is unknown.
     baseline : bool, default=True
         Whether a run of linear tasks records in its folder the test errors of learning alone.
@@ -241,7 +241,8 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         unless the run has Byzantine ranks, a screen, `held_out` or few `rounds`.
     inactive_links : {"ignored", "missing"}, default="ignored"
         How a screen treats the links that a time-varying graph has not drawn. With ``"missing"``, as in release 0.8.0,
-        they count as missing messages, so a rank that hears few of its neighbours in a round keeps its own model.
+        they count as missing messages, so a rank that receives from few of its neighbours in a round keeps its own
+        model.
     test_set : {"own", "common"}, default="own"
         Whether each rank's model is scored on its own test rows, or on those of all ranks together. The latter is the
         global test error of papers on decentralised learning.
@@ -252,7 +253,8 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         The size of each rank's samples of rows, on which a neural network is scored before the last round. With 0, all
         rows are used, unless `eval_every` is 0 too and ten such evaluations would be costly.
     strict_scales : bool, default=True
-        Whether the scale of a feature ignores filled gaps and rounding errors. It is false in runs up to release 0.9.0.
+        Whether the scale of a feature ignores imputed values and rounding errors. It is false in runs up to release
+        0.9.0.
     rank_order : {"auto", "tasks", "nodes", "former"}, default="auto"
         Whether ranks follow the tasks or the nodes, if a graph names the tasks in another order than the data.
         ``"auto"`` means the tasks, unless a setting refers to ranks by number. With ``"former"``, as up to release
@@ -346,13 +348,13 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         for key in _SPELLED:
             value = components[key]
             if key == "byzantine":
-                value = [_parse_group(number, group) for number, group in enumerate(value)]
+                value = [_parse_group(index, group) for index, group in enumerate(value)]
             msgspec.structs.force_setattr(self, key, value)
         for key in _AT_LEAST_0:
             if not getattr(self, key) >= 0:
                 raise ConfigError(f"{key} is {getattr(self, key)}. It must be at least 0.")
-            if isinstance(getattr(self, key), int) and getattr(self, key) > (most := _MOST.get(key, LARGEST)):
-                raise ConfigError(f"{key} is {getattr(self, key)}. It is at most {most:,}.")
+            if isinstance(getattr(self, key), int) and getattr(self, key) > (upper_limit := _MOST.get(key, LARGEST)):
+                raise ConfigError(f"{key} is {getattr(self, key)}. It is at most {upper_limit:,}.")
         for key in ("test", "held_out"):
             if not 0 <= getattr(self, key) < 1:
                 raise ConfigError(f"{key} is {getattr(self, key)}. It is a share, at least 0 and below 1.")
@@ -377,28 +379,28 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
 
 
 def true_format(config: Config) -> int:
-    """Return the format that the settings really have; see ``UNSTORED``."""
+    """Return the format version of the settings, which is the current one for new settings; see ``UNSTORED``."""
     return format_of({"format": config.format, "preprocessing": config.preprocessing})
 
 
 def load(raw: Mapping[str, Any]) -> Config:
     """Validate settings given in any form that the module ``settings`` accepts. Raises ConfigError for a mistake."""
-    plain = overridden({}, numbered(raw))
-    if not is_dump(plain):
-        plain = mark_stated(plain, plain)
-    for key in plain:
+    settings = overridden({}, numbered(raw))
+    if not is_dump(settings):
+        settings = mark_stated(settings, settings)
+    for key in settings:
         if key not in Config.__struct_fields__:
             raise unknown("setting", key, Config.__struct_fields__)
-    if isinstance(scale := plain.get("standardise"), bool):
-        plain["standardise"] = "own" if scale else "none"  # A stored run may hold a boolean.
-    if plain["format"] < FORMAT:
-        with_defaults = {**DEFAULTS, "screen": "average", **plain}
-        plain = completed({key: spelled(key, value) for key, value in with_defaults.items()}, plain["format"])
-    elif plain.get("preprocessing", "robust") == "robust":
-        plain |= UNSTORED  # The result then equals a Config that was created directly.
+    if isinstance(scale := settings.get("standardise"), bool):
+        settings["standardise"] = "own" if scale else "none"  # A stored run may hold a boolean.
+    if settings["format"] < FORMAT:
+        full_settings = {**DEFAULTS, "screen": "average", **settings}
+        settings = completed({key: spelled(key, value) for key, value in full_settings.items()}, settings["format"])
+    elif settings.get("preprocessing", "robust") == "robust":
+        settings |= UNSTORED  # The result then equals a Config that was created directly.
     # Components bypass the conversion, which would copy their specs and so lose the objects that these refer to.
-    components = {key: plain.pop(key) for key in _SPELLED if key in plain}
-    return Config(**msgspec.structs.asdict(_convert(plain, Config, "")) | components)
+    components = {key: settings.pop(key) for key in _SPELLED if key in settings}
+    return Config(**msgspec.structs.asdict(_convert(settings, Config, "")) | components)
 
 
 def is_stated(config: Config, key: str) -> bool:
@@ -411,21 +413,21 @@ def _make_default() -> Config:
     return Config()
 
 
-def _convert(plain: object, kind: type[S], where: str) -> S:
-    """Convert settings to a struct, turning a validation error into a ConfigError that begins with ``where``."""
+def _convert(settings: object, struct_type: type[S], key_path: str) -> S:
+    """Convert settings to a struct, turning a validation error into a ConfigError that begins with ``key_path``."""
     try:
-        return msgspec.convert(plain, kind, strict=False)
+        return msgspec.convert(settings, struct_type, strict=False)
     except msgspec.ValidationError as error:
         if isinstance(error.__cause__, ConfigError):
             raise error.__cause__ from None
         reason, _, field = str(error).replace("`", "").partition(" - at ")
-        field = f"{where}{field.strip('$')}".strip(".")
+        field = f"{key_path}{field.strip('$')}".strip(".")
         raise ConfigError(f"setting {field or 'file'}: {reason[0].lower()}{reason[1:]}.") from None
 
 
-def _parse_group(number: int, given: dict[str, Any]) -> ByzantineGroup:
-    faults = {key: given.pop(key, None) for key in ("attack", "poison")}
-    group = _convert(given, ByzantineGroup, f"byzantine[{number}]")
+def _parse_group(index: int, settings: dict[str, Any]) -> ByzantineGroup:
+    faults = {key: settings.pop(key, None) for key in ("attack", "poison")}
+    group = _convert(settings, ByzantineGroup, f"byzantine[{index}]")
     ranks = tuple(rank if is_name(rank) else int(rank) for rank in group.ranks)
     return msgspec.structs.replace(group, ranks=ranks, **faults)
 
@@ -434,31 +436,31 @@ def to_toml(config: Config) -> str:
     """Return the whole configuration as TOML, which ``load`` reads back."""
     import tomli_w
 
-    plain = {"format": FORMAT} | msgspec.to_builtins(config) | {"format": FORMAT}  # The format is the first line.
-    if not plain["planning"]:
-        del plain["planning"]
-    return tomli_w.dumps({key: _without_none(value) for key, value in plain.items() if value is not None})
+    settings = {"format": FORMAT} | msgspec.to_builtins(config) | {"format": FORMAT}  # The format is the first line.
+    if not settings["planning"]:
+        del settings["planning"]
+    return tomli_w.dumps({key: _without_none(value) for key, value in settings.items() if value is not None})
 
 
 def identity(config: Config) -> dict[str, Any]:
     """Return all settings that can change the result of a run."""
-    plain = without_additions(msgspec.to_builtins(config))
+    settings = without_additions(msgspec.to_builtins(config))
     link = parse_link(config.link)
-    plain["link"] = astuple(link if config.asynchronous else replace(link, delay=0.0, jitter=0.0))
+    settings["link"] = astuple(link if config.asynchronous else replace(link, delay=0.0, jitter=0.0))
     for key in {*_HOUSEKEEPING, *_TIMING} - set(_TIMING if config.asynchronous else ()):
-        plain.pop(key, None)
+        settings.pop(key, None)
     for key in ("compressor", "features", "private", "shift", "start_from", "stream", "tune"):
-        if not plain[key]:  # An unused setting must not change the digest of a stored run.
-            plain.pop(key)
+        if not settings[key]:  # An unused setting must not change the digest of a stored run.
+            settings.pop(key)
     if not config.time_varying or config.screen == [{"name": "average"}]:  # The setting has no effect.
-        plain.pop("inactive_links", None)
-    if plain["shared_rows"] != "together":  # Only runs that have such rows get this value, from their plan.
-        del plain["shared_rows"]
-    if config.rank_order == "auto":  # A plan replaces it wherever it has an effect.
-        del plain["rank_order"]
-    if plain["weights"] == "auto":  # The digests of stored runs name the default "metropolis".
-        plain["weights"] = "metropolis"
-    return plain
+        settings.pop("inactive_links", None)
+    if settings["shared_rows"] != "together":  # Only the plan of a run with shared rows sets this value.
+        del settings["shared_rows"]
+    if config.rank_order == "auto":  # A plan replaces "auto" wherever the order has an effect.
+        del settings["rank_order"]
+    if settings["weights"] == "auto":  # The digests of stored runs name the default "metropolis".
+        settings["weights"] = "metropolis"
+    return settings
 
 
 def digest(config: Config) -> str:
@@ -468,5 +470,5 @@ def digest(config: Config) -> str:
 
 def _without_none(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _without_none(inner) for key, inner in value.items() if inner is not None}
-    return [_without_none(inner) for inner in value] if isinstance(value, list | tuple) else value
+        return {key: _without_none(item) for key, item in value.items() if item is not None}
+    return [_without_none(item) for item in value] if isinstance(value, list | tuple) else value

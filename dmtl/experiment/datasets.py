@@ -1,8 +1,8 @@
 """Preprocessing: the rows of each rank are split, imputed, shifted, standardised, poisoned and mapped to features.
 
-What all ranks have in common, such as the scale of the features, comes from a few statistics that each rank sends.
-These all pass through ``Datasets.allgather``, and so through the gate of ``data._disclosure``. In a job of several
-processes the methods ``agree_on_...`` and ``_gather_...`` are therefore collective on their first call.
+Quantities that all ranks share, such as the scale of the features, come from a few statistics that each rank sends.
+These all pass through ``Datasets.allgather``, and so through the disclosure rules of ``data._disclosure``. In a job of
+several processes the methods ``agree_on_...`` and ``_gather_...`` are therefore collective on their first call.
 """
 
 from __future__ import annotations
@@ -80,14 +80,14 @@ _Gather = Callable[[], Sequence[Sequence[Vec]]]
 
 _BASELINE_TOPIC = "features of all training rows"
 _BLOCK_NUMBERS = 2**18
-"""The most numbers in a block of ranks, so that the block stays in the processor's cache."""
+"""The maximum number of data entries in a block of ranks, so that the block stays in the processor's cache."""
 _FEWEST_MEASURED = 64
-"""The statistics of fewer ranks take less time than the check that a batch gives the same bits."""
+"""The minimum batch of ranks for statistics. Fewer take less time than checking that the batch is bitwise exact."""
 
 
 @dataclass(frozen=True)
 class Datasets:
-    """The data of all ranks with one share of held-out rows; see ``Plan`` for the fields."""
+    """The data of all ranks for one fraction of held-out rows; see ``Plan`` for the fields."""
 
     config: Config
     pool: Pool
@@ -108,33 +108,34 @@ class Datasets:
     def allgather(self, topic: str, statistic: Callable[[int], Sequence[Vec]]) -> Sequence[Sequence[Vec]]:
         """Gather a statistic of every rank. It is computed here, or received from the process of that rank.
 
-        The answer of a rank with too few rows is blanked; see ``Gate.blank``.
+        The statistic of a rank with too few rows is replaced by a placeholder; see ``Gate.blank``.
         """
-        answers = self._gather_later(topic, statistic)()
-        # Received arrays lie anywhere in a message, and sums of unaligned numbers can have other last bits.
-        return [[*map(np.array, answer)] for answer in answers] if self.own else answers
+        rank_arrays = self._gather_later(topic, statistic)()
+        # Received arrays are copied, because they may be unaligned, and their sums could then round differently.
+        return [[*map(np.array, array_list)] for array_list in rank_arrays] if self.own else rank_arrays
 
     def _gather_later(self, topic: str, statistic: Callable[[int], Sequence[Vec]]) -> _Gather:
-        """Return a function that does ``allgather``. Between processes, the answers travel with the next question."""
+        """Return a function that completes an ``allgather``. The values are sent with the next collective call."""
 
-        def answer(rank: int) -> Sequence[Vec]:
+        def disclose_statistic(rank: int) -> Sequence[Vec]:
             arrays = statistic(rank)  # Every rank computes it, because that may be a collective call.
             return arrays if self.may_disclose(rank) else [*map(Gate.blank, arrays)]
 
         if self.own is None:
-            return lambda: [answer(rank) for rank in range(len(self.rows))]
+            return lambda: [disclose_statistic(rank) for rank in range(len(self.rows))]
         topic = f"{topic}, {self.config.held_out:g}"
-        self.own.send_numbers_ahead(topic, answer)
-        return partial(self.own.ask_numbers, topic, answer)
+        self.own.send_numbers_ahead(topic, disclose_statistic)
+        return partial(self.own.ask_numbers, topic, disclose_statistic)
 
-    def may_disclose(self, rank: int, parameters: int = 0) -> bool:
-        """Return whether a local rank has enough rows to send a statistic, or the summary of so many parameters.
+    def may_disclose(self, rank: int, parameter_count: int = 0) -> bool:
+        """Return whether a local rank has enough rows to disclose a statistic.
 
-        If it has not, ``private_notes`` reports that to its site.
+        To disclose the sufficient statistics of a model, pass its ``parameter_count``. If the rank has too few
+        rows, ``private_notes`` reports that to its site.
         """
-        if not self._gate.active or self._gate.allows(self._training_rows(rank), parameters):
+        if not self._gate.active or self._gate.allows(self._training_rows(rank), parameter_count):
             return True
-        self._withheld[rank] = max(parameters, self._withheld.get(rank, 0))
+        self._withheld[rank] = max(parameter_count, self._withheld.get(rank, 0))
         return False
 
     def private_notes(self, ranks: Sequence[int]) -> list[str]:
@@ -142,14 +143,18 @@ class Datasets:
         notes = []
         for rank in ranks:
             if not self.may_disclose(rank):
-                needed = f"min_count={self.pool.min_count} {'groups of ' if self.pool.is_nested else ''}training rows"
+                requirement = (
+                    f"min_count={self.pool.min_count} {'groups of ' if self.pool.is_nested else ''}training rows"
+                )
                 effect = "adds nothing to common statistics"
             elif rank in self._withheld:
-                needed = f"{ROWS_PER_PARAMETER} training rows for each of {self._withheld[rank]} parameters"
+                requirement = f"{ROWS_PER_PARAMETER} training rows for each of {self._withheld[rank]} parameters"
                 effect = "sends no summary"
             else:
                 continue
-            notes.append(f"{self.label(rank)!r} has fewer than {needed}, so it {effect}; it still learns from others")
+            notes.append(
+                f"{self.label(rank)!r} has fewer than {requirement}, so it {effect}; it still learns from others"
+            )
         return [*self.pool.private_notes, *notes] if self.ranks[0] in ranks else notes
 
     def warnings(self) -> list[str]:
@@ -182,10 +187,11 @@ class Datasets:
 
     @once
     def prepare_baseline(self) -> Datasets | None:
-        """Return the data of learning alone, which are these or a ``_BaselineData``; None if the run has no baseline.
+        """Return the data on which the baseline of learning alone is fitted, or None if the run has no baseline.
 
-        The scale of the run stays if it is part of the model, or comes from ``--start-from``. Sites that limit what
-        they disclose send nothing more, so they have a baseline only on the common scale, with no rows held out.
+        The result is this object or a ``_BaselineData``. The baseline keeps the scale of the run if that scale is part
+        of the model, or comes from ``--start-from``. Sites with disclosure limits send no extra statistics, so they
+        have a baseline only if the run uses the common scale and holds out no rows.
         """
         config = self.config
         if not config.baseline or config.stream:
@@ -209,6 +215,7 @@ class Datasets:
         return _BaselineData(**members, run=self)
 
     def _send_baseline_ahead(self) -> None:
+        """Queue any statistics that only the baseline needs, to be sent with the next collective call."""
         if self.own and (baseline := self.prepare_baseline()) and baseline is not self:
             baseline.agree()
 
@@ -219,13 +226,16 @@ class Datasets:
 
     @once
     def _gather_new_tasks(self) -> list[str]:
-        """Return the tasks without an earlier model. Each process answers for its own: it may have no other models."""
+        """Return the names of the tasks that have no model in the run of ``--start-from``.
+
+        Each process checks its own ranks, because its folder may lack the models of other ranks.
+        """
 
         def is_new(rank: int) -> bool:
             return self.label(rank) not in self._earlier.models
 
-        answers = self.own.ask("new task", is_new, bool) if self.own else map(is_new, self.ranks)
-        return [self.label(rank) for rank, answer in enumerate(answers) if answer]
+        flags = self.own.ask("new task", is_new, bool) if self.own else map(is_new, self.ranks)
+        return [self.label(rank) for rank, is_new_task in enumerate(flags) if is_new_task]
 
     @once
     def agree_on_dictionary(self) -> Dictionary | None:
@@ -235,17 +245,18 @@ class Datasets:
         if self.config.start_from:
             marginals = self._earlier.find_marginals()
         else:
-            answers = self.allgather("marginals", lambda rank: [self._report_marginals(rank).ravel()])
-            marginals = agree_on_marginals([report.reshape(-1, self.pool.x.shape[1]) for (report,) in answers])
+            reports = self.allgather("marginals", lambda rank: [self._report_marginals(rank).ravel()])
+            marginals = agree_on_marginals([report.reshape(-1, self.pool.x.shape[1]) for (report,) in reports])
         return make_dictionary(marginals, self.feature_seed, self.pool.classes)
 
     @property
     def feature_seed(self) -> int:
-        """The seed of the feature map. A run that continues the models of a dictionary keeps its draws."""
-        keeps_draws = self.config.start_from and self._earlier.marginals is not None
-        return self._earlier.seed if keeps_draws else self.config.seed
+        """The seed of the feature map. A run that starts from models with ``--features auto`` reuses their seed."""
+        is_seed_reused = self.config.start_from and self._earlier.marginals is not None
+        return self._earlier.seed if is_seed_reused else self.config.seed
 
     def _report_marginals(self, rank: int) -> Mat:
+        """Return a rank's report on the marginal distribution of each feature, for ``--features auto``."""
         data = self._true_data(rank)  # An attacker, too, must join the collective calls for the scale.
         if self._falsifies_scales(rank) or not self.may_disclose(rank):
             return make_empty_report(data.x.shape[1])
@@ -258,15 +269,18 @@ class Datasets:
         return Gate(self.pool.min_count)
 
     def _training_rows(self, rank: int) -> int:
-        training = is_training(self.parts(rank))
+        """Return the number of a rank's training rows with positive weight, or 0 if too few groups hold them."""
+        is_training_row = is_training(self.parts(rank))
         if self.pool.weights is not None:
-            training &= self.pool.weights[self.rows[rank]] > 0
-        if self.pool.is_nested and not self._gate.allows(len(np.unique(self.pool.group[self.rows[rank]][training]))):
+            is_training_row &= self.pool.weights[self.rows[rank]] > 0
+        if self.pool.is_nested and not self._gate.allows(
+            len(np.unique(self.pool.group[self.rows[rank]][is_training_row]))
+        ):
             return 0  # The rows of one or two patients would describe those patients.
-        return int(training.sum())
+        return int(is_training_row.sum())
 
     def attacks(self, rank: int) -> bool:
-        """Return whether a rank has an attack; before round 0 it claims the most extreme numbers."""
+        """Return whether a rank has an attack. Such a rank reports extreme statistics before round 0."""
         return rank in self.byzantine and self.byzantine[rank].attack is not None
 
     def _falsifies_scales(self, rank: int) -> bool:
@@ -278,7 +292,7 @@ class Datasets:
 
     @once
     def hash_roughly(self) -> str:
-        """Return a hash of all rows that ignores their last bits. It is collective if the others are elsewhere."""
+        """Return a hash of all rows that tolerates rounding errors. It is collective if other processes hold rows."""
         if self.pool.whole_hash:
             return self.pool.whole_hash
         if self.own and self.local_rows_only:
@@ -291,16 +305,17 @@ class Datasets:
             self._send_baseline_ahead()
             return self.own.ask(ROWS, lambda rank: self._digests([rank])[0], str)
         ranks = range(len(self.rows))
-        blocks = [ranks[first : first + self.block] for first in ranks[:: self.block]]
+        blocks = [ranks[start : start + self.block] for start in ranks[:: self.block]]
         return [digest for block in blocks for digest in self._digests(block)]
 
     def _digests(self, ranks: Sequence[int]) -> list[str]:
+        """Return the hash of the rows of each of these local ranks, or only their count if they are too few."""
         pool = self.pool
         sizes = np.array([len(self.rows[rank]) for rank in ranks])
         rows = np.concatenate([self.rows[rank] for rank in ranks])
-        owner = np.arange(len(ranks)).repeat(sizes)
-        first, groups = groups_of(pool.group[rows], owner)
-        groups -= np.searchsorted(owner[first], owner)  # Each rank numbers its groups from 0.
+        rank_of_row = np.arange(len(ranks)).repeat(sizes)
+        first_rows, groups = groups_of(pool.group[rows], rank_of_row)
+        groups -= np.searchsorted(rank_of_row[first_rows], rank_of_row)  # Each rank numbers its groups from 0.
         optional_columns = [column[rows] for column in (pool.test, pool.weights, pool.exposure) if column is not None]
         x = pool.x[rows]
         columns = (pool.y[rows], pool.task[rows], groups, *optional_columns)
@@ -326,9 +341,9 @@ class Datasets:
 
     @cached_property
     def block(self) -> int:
-        """The number of ranks whose rows are handled at once. The more they are, the more have equally many rows."""
-        numbers = np.cumsum(sorted(map(len, self.rows), reverse=True)) * (1 + self.pool.x.shape[1])
-        return 1 if is_sparse(self.pool.x) else max(int(np.count_nonzero(numbers <= _BLOCK_NUMBERS)), 1)
+        """The number of ranks that are processed at once. A larger block has more ranks with equally many rows."""
+        cumulative_entries = np.cumsum(sorted(map(len, self.rows), reverse=True)) * (1 + self.pool.x.shape[1])
+        return 1 if is_sparse(self.pool.x) else max(int(np.count_nonzero(cumulative_entries <= _BLOCK_NUMBERS)), 1)
 
     def dataset(self, rank: int) -> Dataset:
         """Return a rank's local data as its task sees them."""
@@ -347,10 +362,10 @@ class Datasets:
         return in_precision(mapped(data, features) if features else data, self.config.dtype)
 
     def _with_common_test_set(self, rank: int) -> Dataset:
-        """Return a rank's true data with the test rows of all ranks. Images on one scale are prepared only once."""
+        """Return a rank's unpoisoned data with the test rows of all ranks. Images on one scale are prepared once."""
         pool = self.pool
-        is_plain = pool.image_shape and pool.classes and pool.task_count == 1
-        if not is_plain or self.shift or self.config.start_from or not self._agree_on_scale():
+        is_single_image_task = pool.image_shape and pool.classes and pool.task_count == 1
+        if not is_single_image_task or self.shift or self.config.start_from or not self._agree_on_scale():
             return self._standardise(self._raw_data(rank, self._common_test_rows), rank)
         return replace(self._true_data(rank), test_x=self._scale_test_images(), test_y=pool.y[self._common_test_rows])
 
@@ -366,30 +381,31 @@ class Datasets:
         return np.unique(np.concatenate([rows[self.parts(rank) == TEST] for rank, rows in enumerate(self.rows)]))
 
     def count_foreign_test_rows(self, rank: int) -> int:
-        """Return how many test rows of other ranks a rank is scored on."""
+        """Return the number of other ranks' test rows on which a rank is scored."""
         if self.config.test_set != "common":
             return 0
         return len(self._common_test_rows) - int(np.count_nonzero(self.parts(rank) == TEST))
 
     def node_batches(self, ranks: Sequence[int]) -> Iterator[tuple[list[int], Dataset]]:
-        """Yield groups of these ranks with their ``dataset`` as ``Batched``, without names, truth and origin.
+        """Yield groups of these ranks, each with one ``Batched`` data set that omits names, truth and origin.
 
         A rank is in no group if its rows need special treatment, or if few other ranks have as many rows.
         """
         if not (self.config.features or self.features or self.config.start_from or self.config.test_set == "common"):
-            plain = [rank for rank in ranks if not (self._poisons(rank) or self._has_repeats(rank))]
-            for group, data in self._raw_node_batches(plain):
+            batchable_ranks = [rank for rank in ranks if not (self._poisons(rank) or self._has_repeats(rank))]
+            for group, data in self._raw_node_batches(batchable_ranks):
                 yield group, in_precision(self._standardise(data, group[0]), self.config.dtype)
 
-    def _raw_node_batches(self, ranks: Sequence[int], fewest: int = FEWEST) -> Iterator[tuple[list[int], Dataset]]:
-        weighted = self.pool.weights is not None or self.pool.exposure is not None
-        if self.shift or weighted or not self.is_complete or is_sparse(self.pool.x) or self.pool.image_shape:
+    def _raw_node_batches(self, ranks: Sequence[int], min_size: int = FEWEST) -> Iterator[tuple[list[int], Dataset]]:
+        """Yield groups of at least ``min_size`` ranks with equally many rows in each part, and their unscaled data."""
+        is_weighted = self.pool.weights is not None or self.pool.exposure is not None
+        if self.shift or is_weighted or not self.is_complete or is_sparse(self.pool.x) or self.pool.image_shape:
             return
-        for group in _group_by_key(ranks, [len(self.rows[rank]) for rank in ranks], fewest):
+        for group in _group_by_key(ranks, [len(self.rows[rank]) for rank in ranks], min_size):
             rows = np.array([self.rows[rank] for rank in group])
             parts = np.array([self.parts(rank) for rank in group])
             counts = zip(*[(parts == part).sum(axis=1).tolist() for part in (HELD_OUT, TEST)], strict=True)
-            for indices in _group_by_key(range(len(group)), counts, fewest):
+            for indices in _group_by_key(range(len(group)), counts, min_size):
                 yield [group[index] for index in indices], divided_together(self.pool, rows[indices], parts[indices])
 
     def _has_repeats(self, rank: int) -> bool:
@@ -400,6 +416,7 @@ class Datasets:
         return rank in self.byzantine and bool(self.byzantine[rank].poison)
 
     def _true_data(self, rank: int) -> Dataset:
+        """Return a rank's standardised data, before poisoning and the feature map."""
         return self._standardise(self._raw_data(rank), rank)
 
     def _standardise(self, data: Dataset, rank: int) -> Dataset:
@@ -411,27 +428,30 @@ class Datasets:
         return standardise(data, self._agree_on_scale() or self._measure_own_scale(data.x, rank))
 
     def _measure_own_scale(self, x: Mat, rank: int) -> Scale:
-        known = self._measure_without_gaps(rank) if self._ignores_gaps(rank) else None
-        strict = self.config.strict_scales
-        return (pixel_scale([statistics(x)]) if self.pool.image_shape else None) or own_scale(x, strict, known)
+        observed_statistics = self._measure_without_gaps(rank) if self._ignores_gaps(rank) else None
+        is_strict = self.config.strict_scales
+        return (pixel_scale([statistics(x)]) if self.pool.image_shape else None) or own_scale(
+            x, is_strict, observed_statistics
+        )
 
     def _ignores_gaps(self, rank: int) -> bool:
-        """Return whether a rank has gaps that must be kept out of the scale."""
+        """Return whether a rank has missing values whose imputations must not enter the scale."""
         return self.config.strict_scales and not self.is_complete and _has_gaps(self.unscaled(rank))
 
     def _measure_without_gaps(self, rank: int) -> Statistics:
-        """Return the statistics of a rank's known values. A filled gap would make a constant column vary slightly."""
-        known = self._describe_known(rank)
-        mean = np.where(known.count > 0, known.mean, self._filling(rank))
+        """Return the statistics of a rank's observed values. Imputation would make a constant column vary slightly."""
+        observed_values = self._describe_known(rank)
+        mean = np.where(observed_values.count > 0, observed_values.mean, self._filling(rank))
         if not self.shift:
-            return Statistics(mean, known.variance)
-        # A shift needs whole rows, and the rank's own means add no variation to them.
+            return Statistics(mean, observed_values.variance)
+        # A shift needs complete rows, and imputing the rank's own means adds no variation to them.
         data = filled(self.unscaled(rank), mean)
         return statistics(self.shift.shifted(data, rank, len(self.rows), self.config.seed).x)
 
     def _raw_data(self, rank: int, test_rows: NDArray[np.int64] | None = None) -> Dataset:
+        """Return a rank's data after imputation and the covariate shift, but before standardisation."""
         data = self.unscaled(rank, test_rows)
-        self._agree_on_population()  # A process without gaps must join the collective call too.
+        self._agree_on_population()  # A process without missing values must join the collective call too.
         if not self.is_complete and _has_gaps(data):
             data = filled(data, self._filling(rank))
         return self.shift.shifted(data, rank, len(self.rows), self.config.seed) if self.shift else data
@@ -447,20 +467,23 @@ class Datasets:
 
     @cached_property
     def parts(self) -> Callable[[int], NDArray[np.int64]]:
-        """A function from a rank to the parts of its rows. It is cached, as the scale and the task both need it."""
+        """A function from a rank to the part (training half, held-out or test) of each of its rows.
+
+        It is cached, because both the scale and the task need it.
+        """
         settings = self.config.test, self.config.held_out, self.config.seed
         if not (self.config.test or self.config.held_out or self.has_halves):
             return lambda rank: np.full(len(self.rows[rank]), FIRST_HALF, np.int64)
-        mends = true_format(self.config) >= FIRST_FORMAT_WITH_KEPT_CLASSES
+        must_keep_classes = true_format(self.config) >= FIRST_FORMAT_WITH_KEPT_CLASSES
         if self.config.shared_rows == "together":
-            return divide_together(self.pool, self.rows, *settings, mends).__getitem__
+            return divide_together(self.pool, self.rows, *settings, must_keep_classes).__getitem__
 
         def split_many(ranks: Sequence[int]) -> Iterable[tuple[int, NDArray[np.int64]]]:
             rows = [self.rows[rank] for rank in ranks]
-            return zip(ranks, divisions(self.pool, rows, *settings, ranks, mends), strict=True)
+            return zip(ranks, divisions(self.pool, rows, *settings, ranks, must_keep_classes), strict=True)
 
         def split_one(rank: int) -> NDArray[np.int64]:
-            return division(self.pool, self.rows[rank], *settings, rank, mends)
+            return division(self.pool, self.rows[rank], *settings, rank, must_keep_classes)
 
         return cache(BatchedCache(split_one, split_many, *self._blocks))
 
@@ -470,42 +493,46 @@ class Datasets:
 
     def _filling(self, rank: int) -> Vec:
         """Return the (p,) values that replace a rank's missing features. Raises ConfigError if a column has none."""
-        row: Vec = self._fillings[rank]
-        if np.isnan(row).any():
-            column = column_name(self.pool, int(np.isnan(row).argmax()))
+        imputed_values: Vec = self._fillings[rank]
+        if np.isnan(imputed_values).any():
+            column = column_name(self.pool, int(np.isnan(imputed_values).argmax()))
             label = self.unscaled(rank).label
             task = f" of {label!r}" if label else ""
             raise ConfigError(
                 f"{column!r} has no value in the training rows{task}, and no other task tells a mean of it. Leave it "
                 "out" + advise("data.drop", (column,), ": {}") + "."
             )
-        return row
+        return imputed_values
 
     @cached_property
     def _fillings(self) -> dict[int, Vec]:
-        """The result of ``_filling`` for each rank whose rows are here, with NaN where a column has no value."""
+        """The values that replace missing features, for each loaded rank. They are NaN if a column has no value."""
         ranks = sorted(self._known_ranks)
-        known = KnownValues(*map(np.array, zip(*map(self._describe_known, ranks), strict=True)))
+        observed_values = KnownValues(*map(np.array, zip(*map(self._describe_known, ranks), strict=True)))
         if population := self._agree_on_population():
-            # The mean of too few values would put them into the file of the model.
-            known = known.where((known.count >= self.pool.min_count) | np.isnan(population.mean))
-            rows = population.filling(known, self.pool.missing == "shrunk", keeps_constant=self.config.strict_scales)
+            # The mean of too few values would disclose them in the model file.
+            observed_values = observed_values.where(
+                (observed_values.count >= self.pool.min_count) | np.isnan(population.mean)
+            )
+            rows = population.filling(
+                observed_values, self.pool.missing == "shrunk", keeps_constant=self.config.strict_scales
+            )
         else:
-            rows = np.where(known.count > 0, known.mean, np.nan)
+            rows = np.where(observed_values.count > 0, observed_values.mean, np.nan)
         return dict(zip(ranks, rows, strict=True))
 
     @cached_property
     def _describe_known(self) -> Callable[[int], KnownValues]:
-        """A cached function from a rank to the known values of its training rows."""
+        """A cached function from a rank to the statistics of the non-missing values in its training rows."""
 
-        def describe(rank: int) -> KnownValues:
+        def describe_rank(rank: int) -> KnownValues:
             if not self.is_complete:
                 return describe_known(self.unscaled(rank).x)
             mean, variance = self._unscaled_statistics(rank)
             count = np.full(len(mean), np.count_nonzero(is_training(self.parts(rank))), np.float64)
             return KnownValues(mean, variance * count / count, count)
 
-        return cache(describe)
+        return cache(describe_rank)
 
     @cached_property
     def _unscaled_statistics(self) -> Callable[[int], Statistics]:
@@ -514,24 +541,27 @@ class Datasets:
 
     @property
     def _has_population(self) -> bool:
-        """Whether ranks exchange the means of their known values. It never depends on rows that others cannot see."""
+        """Whether ranks exchange column means for imputation. This never depends on rows that others cannot see."""
         return bool(self.pool.missing) or not (self.local_rows_only or self.is_complete)
 
     @once
     def _agree_on_population(self) -> Population | None:
+        """Return the distribution of the column means over all ranks, or None if imputation does not need it."""
         return estimate_population(self._gather_known_values()) if self._has_population else None
 
     @once
     def _gather_known_values(self) -> list[KnownValues]:
-        def describe(rank: int) -> KnownValues:
+        """Gather the mean, variance and count of the non-missing values in each column of every rank."""
+
+        def describe_rank(rank: int) -> KnownValues:
             if self._falsifies_scales(rank):
                 return KnownValues(*np.full((3, self.pool.x.shape[1]), np.inf))
-            known = self._describe_known(rank)
+            observed_values = self._describe_known(rank)
             if not self._gate.active:
-                return known
-            return known.where((known.count >= self.pool.min_count) & self.may_disclose(rank))
+                return observed_values
+            return observed_values.where((observed_values.count >= self.pool.min_count) & self.may_disclose(rank))
 
-        return [KnownValues(*answer) for answer in self.allgather("known values", describe)]
+        return [KnownValues(*moments) for moments in self.allgather("known values", describe_rank)]
 
     @cached_property
     def is_complete(self) -> bool:
@@ -540,8 +570,8 @@ class Datasets:
 
     def scaling(self, rank: int) -> tuple[Scale, Vec | None]:
         """Return the scale of a rank's features, and the values that replace missing ones; see ``Plan.scaling``."""
-        is_filled = self.pool.missing or (not self.is_complete and _has_gaps(self.unscaled(rank)))
-        row = self._filling(rank) if is_filled else None
+        is_imputed = self.pool.missing or (not self.is_complete and _has_gaps(self.unscaled(rank)))
+        imputed_values = self._filling(rank) if is_imputed else None
         if self.config.start_from:
             scale = self._earlier_scale(rank)
         elif self.config.standardise == "none":
@@ -549,11 +579,11 @@ class Datasets:
         else:
             scale = self._agree_on_scale()
         if scale:
-            return scale, row
+            return scale, imputed_values
         data = self.unscaled(rank)
-        if row is not None and _has_gaps(data):
-            data = filled(data, row)
-        return self._measure_own_scale(data.x, rank), row
+        if imputed_values is not None and _has_gaps(data):
+            data = filled(data, imputed_values)
+        return self._measure_own_scale(data.x, rank), imputed_values
 
     def units(self, rank: int, y: Vec | None = None) -> tuple[float, float]:
         """Return the offset and the unit of a rank's targets; see ``Plan.units``.
@@ -564,8 +594,8 @@ class Datasets:
             return model.facts.level, model.facts.unit
         if self.config.targets not in ("common", "own"):
             return 0.0, 1.0
-        common = None if self.config.start_from else self._agree_on_target_scale()
-        scale = common or own_scale((self.unscaled(rank).y if y is None else y)[:, None])
+        shared_scale = None if self.config.start_from else self._agree_on_target_scale()
+        scale = shared_scale or own_scale((self.unscaled(rank).y if y is None else y)[:, None])
         level = number(scale.mean[0])
         unit = number(scale.deviation[0])
         return (level, unit) if self.centred else (0.0, each(hypot, level, unit))
@@ -584,19 +614,19 @@ class Datasets:
 
     @once
     def _gather_feature_statistics(self) -> list[Statistics]:
-        known = self._gather_known_values() if self._has_population else None
+        observed_values = self._gather_known_values() if self._has_population else None
 
         def is_measured(rank: int) -> Mask | bool:
-            return True if not known or known[rank].count.all() else known[rank].count > 0
+            return True if not observed_values or observed_values[rank].count.all() else observed_values[rank].count > 0
 
         gather = self._send_statistics("features", self.pool.x.shape[1], self._make_feature_measure(), is_measured)
-        return [Statistics(*answer) for answer in gather()]
+        return [Statistics(*moments) for moments in gather()]
 
     def _make_feature_measure(self) -> Callable[[int], Statistics]:
         """Return a function from a rank to the statistics of its features before they are scaled."""
         is_unchanged = self.is_complete and not self.shift
-        local = self._unscaled_statistics if is_unchanged else self._measure(self._raw_data, lambda data: data.x)
-        return lambda rank: self._measure_without_gaps(rank) if self._ignores_gaps(rank) else local(rank)
+        measure_rank = self._unscaled_statistics if is_unchanged else self._measure(self._raw_data, lambda data: data.x)
+        return lambda rank: self._measure_without_gaps(rank) if self._ignores_gaps(rank) else measure_rank(rank)
 
     @once
     def _agree_on_target_scale(self) -> Scale | None:
@@ -608,62 +638,79 @@ class Datasets:
     @once
     def _gather_target_statistics(self) -> list[Statistics]:
         gather = self._send_target_statistics()
-        return [Statistics(*answer) for answer in gather()]
+        return [Statistics(*moments) for moments in gather()]
 
     @once
     def _send_target_statistics(self) -> _Gather:
-        local = self._measure(self.unscaled, lambda data: data.y[:, None].astype(np.float64))
-        return self._send_statistics("targets", 1, local)
+        """Queue the statistics of the targets for the next collective call, and return a function that gathers them."""
+        measure_rank = self._measure(self.unscaled, lambda data: data.y[:, None].astype(np.float64))
+        return self._send_statistics("targets", 1, measure_rank)
 
     def list_disputed_scales(self) -> list[str]:
-        """Return which of the settings ``standardise`` and ``targets`` ask for a disputed scale; it is collective."""
+        """Return the settings, of ``standardise`` and ``targets``, whose common scale fails for too many ranks.
+
+        See ``is_disputed`` for the test. The call is collective.
+        """
         gathers = {"standardise": self._gather_feature_statistics, "targets": self._gather_target_statistics}
         return [
             name for name, gather in gathers.items() if getattr(self.config, name) == "common" and is_disputed(gather())
         ]
 
     def hides_targets(self) -> bool:
-        """Return whether the targets of many ranks look nearly constant on their common scale; it is collective."""
+        """Return whether the targets of many ranks look nearly constant on the common scale. It is collective."""
         return self.config.targets == "common" and hides_variation(self._gather_target_statistics())
 
-    def _measure(self, data: Callable[[int], Dataset], columns: Callable[[Dataset], Mat]) -> BatchedCache[Statistics]:
-        """Return a function from a rank to the statistics of some ``columns`` of its ``data``."""
+    def _measure(
+        self, get_data: Callable[[int], Dataset], select_columns: Callable[[Dataset], Mat]
+    ) -> BatchedCache[Statistics]:
+        """Return a function that computes the column statistics of a rank, in batches of ranks where possible.
+
+        ``get_data`` returns the data set of a rank, and ``select_columns`` takes the matrix to be measured from it.
+        """
 
         def compute_many(block: Sequence[int]) -> Iterator[tuple[int, Statistics]]:
-            for ranks, together in self._raw_node_batches(block, _FEWEST_MEASURED):
-                yield from zip(ranks, from_batch(statistics(columns(together)), len(ranks)), strict=True)
+            for ranks, batch in self._raw_node_batches(block, _FEWEST_MEASURED):
+                yield from zip(ranks, from_batch(statistics(select_columns(batch)), len(ranks)), strict=True)
 
-        return BatchedCache(lambda rank: statistics(columns(data(rank))), compute_many, *self._blocks)
+        return BatchedCache(lambda rank: statistics(select_columns(get_data(rank))), compute_many, *self._blocks)
 
     def _send_statistics(
         self,
         topic: str,
-        count: int,
-        local: Callable[[int], Statistics],
-        measured: Callable[[int], Mask | bool] = lambda rank: True,
+        column_count: int,
+        measure_rank: Callable[[int], Statistics],
+        is_measured: Callable[[int], Mask | bool] = lambda rank: True,
     ) -> _Gather:
-        """Return a function that gathers the statistics of ``count`` columns, of each rank its ``measured`` ones."""
+        """Queue the statistics of ``column_count`` columns, and return a function that gathers them from all ranks.
 
-        def describe(rank: int) -> Statistics:
+        ``measure_rank`` computes the statistics of a rank, and ``is_measured`` marks the columns for which it has any.
+        Other columns, and those that the rank must not disclose, are sent as NaN.
+        """
+
+        def describe_rank(rank: int) -> Statistics:
             if self._falsifies_scales(rank):
-                return Statistics(*np.full((2, count), np.inf))
-            disclosed = measured(rank) & self.may_disclose(rank)
-            return local(rank) if disclosed is True else Statistics(*np.where(disclosed, local(rank), np.nan))
+                return Statistics(*np.full((2, column_count), np.inf))
+            is_disclosed = is_measured(rank) & self.may_disclose(rank)
+            return (
+                measure_rank(rank)
+                if is_disclosed is True
+                else Statistics(*np.where(is_disclosed, measure_rank(rank), np.nan))
+            )
 
-        return self._gather_later(topic, describe)
+        return self._gather_later(topic, describe_rank)
 
-    def first_model(self, rank: int, parameters: int) -> Vec:
-        """Return the model with which a rank begins, from --start-from."""
+    def first_model(self, rank: int, parameter_count: int) -> Vec:
+        """Return a rank's initial model from ``--start-from``; raise ConfigError if it has the wrong size."""
         model = self._earlier.first_model(self.label(rank))
-        if len(model) != parameters:
+        if len(model) != parameter_count:
             raise ConfigError(
                 f"--start-from {self.config.start_from}: the model of {self.label(rank)!r} has {len(model)} parameters "
-                f"and this task has {parameters}. Use the same features and the same --loss."
+                f"and this task has {parameter_count}. Use the same features and the same --loss."
             )
         return model
 
     def _earlier_scale(self, rank: int) -> Scale | None:
-        """Return the scale of a rank's features in the earlier run; None for a new task if each had its own."""
+        """Return a rank's feature scale in the earlier run, or None for a new task if there was no common scale."""
         model = self._earlier_model(rank)
         if model and len(model.mean) != self.pool.x.shape[1]:
             raise ConfigError(
@@ -682,22 +729,23 @@ class Datasets:
 
 @dataclass(frozen=True)
 class _BaselineData(Datasets):
-    """The rows of learning alone, for a ``run`` whose own rows are prepared in another way.
+    """The data of the baseline of learning alone, for a ``run`` that preprocesses its own rows differently.
 
-    In ``local:best=true`` every rank fits all its training rows, on the common scale of all training rows. A run beside
-    it may have another ``--standardise``, hold rows out for its screen, or have attackers that shift its scale. None of
-    these reaches the rows here. Their targets keep the units of the run, on which the predictions do not depend.
+    In ``local:best=true`` every rank fits all its training rows, on the common scale of all training rows. The run that
+    is compared with it may have another ``--standardise``, hold rows out for its screen, or have attackers that shift
+    its scale. None of this affects the baseline's rows. Their targets keep the units of the run, on which the
+    predictions do not depend.
 
-    The statistics for that scale cause no collective call. They travel with one that the run makes anyway, and if none
-    follows, a process that has all rows computes them itself. A run without a common scale sends them only if all
-    processes could read all rows.
+    The statistics for the baseline's scale cause no extra collective call. They are sent with one that the run makes
+    anyway, and if none follows, a process that has all rows computes them itself. A run without a common scale sends
+    them only if all processes could read all rows.
     """
 
     run: Datasets = field(kw_only=True)
 
     def agree(self) -> None:
-        """Let the statistics of this process travel with the next collective call."""
-        if self.shift:  # It needs whole rows, so all processes must first agree on the values for gaps.
+        """Queue the feature statistics of this process, to be sent with the next collective call."""
+        if self.shift:  # A shift needs complete rows, so all processes must first agree on the imputed values.
             self._agree_on_population()
         is_secret = self.local_rows_only and not (self.own and self.own.has_whole_table)
         if self.own and (self.run.config.standardise == "common" or not is_secret):
@@ -715,10 +763,10 @@ class _BaselineData(Datasets):
     @once
     def _gather_feature_statistics(self) -> list[Statistics]:
         if self.own and self._has_answers:
-            answers = self.own.ask(_BASELINE_TOPIC, self._encode_features, bytes)
+            payloads = self.own.ask(_BASELINE_TOPIC, self._encode_features, bytes)
         else:
-            answers = [*map(self._encode_features, range(len(self.rows)))]
-        return [self._decode_features(rank, answer) for rank, answer in enumerate(answers)]
+            payloads = [*map(self._encode_features, range(len(self.rows)))]
+        return [self._decode_features(rank, payload) for rank, payload in enumerate(payloads)]
 
     def _is_known_to_run(self, rank: int) -> bool:
         """Return whether the run itself gathers the true statistics of all training rows of a rank."""
@@ -728,20 +776,22 @@ class _BaselineData(Datasets):
     def _encode_features(self, rank: int) -> bytes:
         return b"" if self._is_known_to_run(rank) else np.array(self._describe_features(rank), np.float64).tobytes()
 
-    def _decode_features(self, rank: int, answer: bytes) -> Statistics:
+    def _decode_features(self, rank: int, payload: bytes) -> Statistics:
         if self._is_known_to_run(rank):
             return self.run._gather_feature_statistics()[rank]
-        if len(answer) != 2 * self.pool.x.shape[1] * np.dtype(np.float64).itemsize:
+        if len(payload) != 2 * self.pool.x.shape[1] * np.dtype(np.float64).itemsize:
             raise ConfigError(f"rank {rank} has other features than this one. Give all ranks the same columns.")
-        # Sums of unaligned numbers can have other last bits, so the received numbers are copied.
-        return Statistics(*np.frombuffer(answer, np.float64).reshape(2, -1).copy())
+        # Sums of unaligned numbers can round differently, so the received numbers are copied.
+        return Statistics(*np.frombuffer(payload, np.float64).reshape(2, -1).copy())
 
     def _describe_features(self, rank: int) -> Statistics:
         if not self._ignores_gaps(rank):
             return self._measure_features(rank) if self.shift else self._unscaled_statistics(rank)
-        known = self._describe_known(rank)
-        statistics = self._measure_features(rank) if self.shift else Statistics(known.mean, known.variance)
-        return Statistics(*np.where(known.count > 0, statistics, np.nan))
+        observed_values = self._describe_known(rank)
+        statistics = (
+            self._measure_features(rank) if self.shift else Statistics(observed_values.mean, observed_values.variance)
+        )
+        return Statistics(*np.where(observed_values.count > 0, statistics, np.nan))
 
     @cached_property
     def _measure_features(self) -> Callable[[int], Statistics]:
@@ -749,7 +799,7 @@ class _BaselineData(Datasets):
 
     @cached_property
     def parts(self) -> Callable[[int], NDArray[np.int64]]:
-        """A function from a rank to the parts of its rows."""
+        """A function from a rank to the part (training half or test) of each of its rows."""
         return super().parts if self.run.config.held_out else self.run.parts
 
     def _agree_on_population(self) -> Population | None:
@@ -763,9 +813,9 @@ def _has_gaps(data: Dataset) -> bool:
     return any(np.isnan(entries(part)).any() for part in (data.x, data.held_x, data.test_x))
 
 
-def _group_by_key(items: Iterable[int], keys: Iterable[Hashable], fewest: int) -> list[list[int]]:
-    """Group the items by their keys, and return the groups of at least ``fewest``."""
-    by_key: dict[Hashable, list[int]] = {}
+def _group_by_key(items: Iterable[int], keys: Iterable[Hashable], min_size: int) -> list[list[int]]:
+    """Group the items by their keys, and return the groups with at least ``min_size`` items."""
+    groups: dict[Hashable, list[int]] = {}
     for item, key in zip(items, keys, strict=True):
-        by_key.setdefault(key, []).append(item)
-    return [group for group in by_key.values() if len(group) >= fewest]
+        groups.setdefault(key, []).append(item)
+    return [group for group in groups.values() if len(group) >= min_size]

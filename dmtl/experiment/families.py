@@ -1,7 +1,7 @@
 """The families of methods, screens and attacks, and the methods to try first.
 
-The reference takes its groups from here, and ``dmtl list`` those of methods. A component of another package belongs to
-no family.
+The reference manual groups components by these families, and ``dmtl list`` groups the methods by them. A component of
+another package belongs to no family.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ class Family(NamedTuple):
     members: tuple[str, ...]
 
 
-def _family(name: str, about: str, members: str) -> Family:
-    return Family(name, about, tuple(members.split()))
+def _family(name: str, description: str, members: str) -> Family:
+    return Family(name, description, tuple(members.split()))
 
 
 _METHODS = (
@@ -141,7 +141,7 @@ _WITHOUT_DEFENCE = {
 DEFENDED_RELATIVES: Mapping[str, str] = MappingProxyType(
     {name: relative for relative, members in _WITHOUT_DEFENCE.items() for name in members.split()}
 )
-"""For each method that no screen fully defends, the nearest of its family that ``--screen auto`` does."""
+"""For each method that no screen fully defends, the closest one of its family that ``--screen auto`` defends."""
 _WITH_VARIANT = (
     *("clustered", "dmtrl", "dsml", "hierarchical", "joint-sparse", "mean-regularised", "relationship", "rmtfl"),
     *("robust-mtl", "smtl", "trace-norm"),
@@ -155,40 +155,43 @@ def is_recommended(kind: str, name: str) -> bool:
 
 
 def is_variant(method: Mapping[str, Any]) -> bool:
-    """Return whether these are the settings of a screened penalty, which is another estimator than its paper's."""
+    """Return whether a method's spec selects the screened variant of a penalty, which differs from its paper's."""
     return method.get("name") in _WITH_VARIANT and bool(method.get("screened"))
 
 
 def name_method(method: Mapping[str, Any]) -> str:
-    """Return the method of a run as it is shown."""
+    """Return the display name of a run's method."""
     return f"{method.get('name', '')}{' (screened variant)' * is_variant(method)}"
 
 
 def name_screen(method: Mapping[str, Any], screen: str) -> str:
-    """Return the screen of a run as it is shown. The setting ``average`` leaves a robust method its own screen."""
-    has_own = method.get("name") in _SELF_SCREENING and method.get("robust", True)
-    return "built-in" if has_own and screen == "average" else screen
+    """Return the display name of a run's screen. It is "built-in" for a self-screening method with ``average``."""
+    has_builtin_screen = method.get("name") in _SELF_SCREENING and method.get("robust", True)
+    return "built-in" if has_builtin_screen and screen == "average" else screen
 
 
 def families(kind: str) -> list[Family]:
-    """Return the registered components of a kind by family, recommended ones first; none if it has no families."""
+    """Return the families of a kind with their registered components, the recommended ones first.
+
+    The list is empty for a kind without families.
+    """
     if kind not in FAMILIES:
         return []
 
-    def priority(name: str) -> int:
+    def get_priority(name: str) -> int:
         return RECOMMENDED.index(name) if is_recommended(kind, name) else len(RECOMMENDED)
 
-    unassigned = sorted(names(kind), key=priority)
-    nonempty = []
-    for family in (*FAMILIES[kind], Family(_OTHERS, "from other packages", tuple(unassigned))):
-        if members := tuple(name for name in unassigned if name in family.members):
-            nonempty.append(family._replace(members=members))
-            unassigned = [name for name in unassigned if name not in members]
-    return nonempty
+    remaining_names = sorted(names(kind), key=get_priority)
+    filled_families = []
+    for family in (*FAMILIES[kind], Family(_OTHERS, "from other packages", tuple(remaining_names))):
+        if members := tuple(name for name in remaining_names if name in family.members):
+            filled_families.append(family._replace(members=members))
+            remaining_names = [name for name in remaining_names if name not in members]
+    return filled_families
 
 
 def family_of(kind: str, name: str) -> str:
-    """Return the name of the family of a registered component; empty for a kind without families."""
+    """Return the name of the family of a registered component, or an empty string if it has none."""
     for family in FAMILIES.get(kind, ()):  # This comes first, to spare every rank reading all entry points.
         if name in family.members:
             return family.name

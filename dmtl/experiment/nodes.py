@@ -61,38 +61,38 @@ class NodeFactory:
     """The active links of each round. With None, all links are always active."""
     compressor: Compressor | None
     task: Callable[[int], Task]
-    """Returns the task of any rank, for central methods and omniscient attacks."""
+    """A function that returns the task of any rank, for central methods and omniscient attacks."""
     constants: Callable[[], Sequence[float]]
-    """Returns the Lipschitz constants of all ranks; see ``lipschitz``."""
+    """A function that returns the Lipschitz constants of all ranks; see ``lipschitz``."""
     forgers: Mapping[int, Algorithm[Any]] = field(default_factory=dict)
     """Byzantine ranks that run a dishonest form of the method in place of their attack on messages."""
     local_fits: LocalFits = field(default_factory=dict, compare=False)
-    """The models of learning alone, which the last step shares with the baseline."""
+    """The models of learning alone, which the personalising last step shares with the baseline."""
     _by_smoothness: dict[float, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
     """The method with its default step size, by Lipschitz constant."""
     _with_stopping: dict[Any, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
     """A cache of the methods wrapped in their stopping criterion."""
     _tried_ranks: set[int] = field(default_factory=set, init=False, repr=False, compare=False)
-    """The rank whose first message has been checked. One stands for all of a process."""
+    """The ranks whose first message has been checked. One rank is enough for a whole process."""
 
     def node(
         self,
         rank: int,
         task: Task,
-        stochastic: bool,
+        is_stochastic: bool,
         add_tuning: Callable[[Algorithm[Any], Task], Algorithm[Any]] | None = None,
     ) -> Node:
-        """Create a rank's node. ``stochastic`` says whether its gradients are taken on mini-batches.
+        """Create a rank's node. ``is_stochastic`` says whether its gradients are taken on mini-batches.
 
-        The method is wrapped in its stopping criterion, then by ``add_tuning``, and then in the last step.
-        Raises ConfigError or CompatibilityError if its data or its task do not suit the run.
+        The method is wrapped in its stopping criterion, then by ``add_tuning``, and then in the personalising last
+        step. Raises ConfigError or CompatibilityError if its data or its task do not suit the run.
         """
         if self._backdoor and isinstance(task, Classifier) and task.classes:
             task = task._watch_trigger(self._backdoor.value)
         knows_byzantine = rank in self.byzantine or self.screen.needs_byzantine
         colluders = self._colluders if knows_byzantine else ()
-        view = self.info.topology.view(rank, self.config.seed, stochastic, colluders)
-        method = self.forgers.get(rank) or self.method(rank, task, stochastic)
+        view = self.info.topology.view(rank, self.config.seed, is_stochastic, colluders)
+        method = self.forgers.get(rank) or self.method(rank, task, is_stochastic)
         if not (self._tried_ranks or self._is_central or self.forgers):
             _check_first_message(self._with_common_step(task), task, view)
             self._tried_ranks.add(rank)
@@ -102,8 +102,8 @@ class NodeFactory:
             attack = informed(attack, self._make_knowledge(rank))
         channel = self._make_channel(view, shape, method.consensus and not self.screen.anchored)
         if channel and channel.compressor and self.config.own_vector == "copy":
-            damped = method.consensus and self.config.algorithm["name"] not in _WHOLE_STEP
-            channel.gamma = channel.compressor.step if damped else 1.0
+            is_damped = method.consensus and self.config.algorithm["name"] not in _WHOLE_STEP
+            channel.gamma = channel.compressor.step if is_damped else 1.0
         if add_tuning:
             method = add_tuning(method, task)
         if self.config.personalise and shape[0]:  # A survivor without neighbours trains locally.
@@ -128,14 +128,14 @@ class NodeFactory:
                 from dmtl.experiment._tuning_folds import choose_trial_solver  # It loads most penalties.
 
                 method = choose_trial_solver(method)
-            stopping = self._add_stopping(method, method.message_shape(task), stochastic)
+            stopping_method = self._add_stopping(method, method.message_shape(task), stochastic)
             if trial:  # One candidate that barely converges must not use up the rounds of all others.
-                stopping = replace(stopping, most=TRIAL_ROUNDS + 10 * stopping.first)
-            self._with_stopping[key] = stopping
+                stopping_method = replace(stopping_method, most=TRIAL_ROUNDS + 10 * stopping_method.first)
+            self._with_stopping[key] = stopping_method
         return self._with_stopping[key]
 
     def _add_personalising(self, method: Algorithm[Any], rank: int, task: Task, is_tuned: bool) -> Algorithm[Any]:
-        """Wrap the method in the last step."""
+        """Wrap the method so that each rank personalises its model after the last round."""
         from dmtl.algorithms._alone import AUTO_PARAMETERS
         from dmtl.algorithms.wrappers._personalised.method import Personalised  # Other runs need not load it.
         from dmtl.legacy._group_step import choose_group_step
@@ -147,7 +147,7 @@ class NodeFactory:
             self.local_fits,
             starts_alone(self.config, self.screen) and not is_tuned,  # The final run's settings have no --tune.
             has_twin=bool(self.byzantine and self.config.twin),
-            # No figure of a run rests on a Byzantine rank's final model, and for a wide task the step takes seconds.
+            # No metric of a run depends on a Byzantine rank's final model, and for a wide task the step takes seconds.
             skips_last_step=rank in self.byzantine and task.dim > AUTO_PARAMETERS,
             reads_models=self._payload is not Payload.OTHER,
             group_step=choose_group_step(true_format(self.config)),
@@ -156,27 +156,27 @@ class NodeFactory:
 
     @cached_property
     def _with_shared_fits(self) -> Algorithm[Any]:
-        """The gossip that learns its strength, with the same models of learning alone as the last step."""
+        """The gossip method that learns its strength, set to share its local fits with the personalising step."""
         return cast("Algorithm[Any]", replace(cast(Any, self.algorithm), local_fits=self.local_fits))
 
     @cached_property
     def _payload(self) -> Payload:
         return find_payload(self.algorithm, self.info.topology)
 
-    def _add_stopping(self, method: Algorithm[Any], shape: tuple[int, int], stochastic: bool) -> Until:
+    def _add_stopping(self, method: Algorithm[Any], shape: tuple[int, int], is_stochastic: bool) -> Until:
         """Wrap the method in its stopping criterion."""
         goal = parse_stop(self.config.stop)
-        noisy = stochastic or method.restless
+        is_noisy = is_stochastic or method.restless
         if not shape[0]:
-            return Until(method, goal, shape, noisy=noisy, frozen=not self._is_central)
+            return Until(method, goal, shape, noisy=is_noisy, frozen=not self._is_central)
         info = self.info
         # A method with exact averages gets the rounds of a few steps before convergence is first tested.
         first_test = 4 * (info.diameter + len(info.roots)) if Needs.STATIC in method.needs else 2 * info.diameter
         # The largest change needs no average, and neither does a run that ends before any answer can arrive.
-        averages = goal.figure != SETTLED or (noisy and info.diameter < self.config.rounds)
-        reach = Reach(info.diameter, info.roots if averages else ())
+        needs_averages = goal.figure != SETTLED or (is_noisy and info.diameter < self.config.rounds)
+        reach = Reach(info.diameter, info.roots if needs_averages else ())
         return Until(
-            method, goal, shape, reach, max(FIRST, first_test, method.least_rounds), noisy, bounded=self._robust
+            method, goal, shape, reach, max(FIRST, first_test, method.least_rounds), is_noisy, bounded=self._robust
         )
 
     @property
@@ -189,16 +189,16 @@ class NodeFactory:
 
     @property
     def reach(self) -> Reach:
-        """What ranks need to know of the graph to compute a maximum or an average over all of them."""
+        """The parameters of the graph with which ranks compute a maximum or an average over all ranks."""
         return Reach(self.info.diameter, self.info.roots)
 
     def _with_common_step(self, task: Task) -> Algorithm[Any]:
-        """Give the method the default step size that all ranks share, if it needs one."""
-        is_open = self.algorithm.common_step and self.algorithm._unwrap().step_size is None
-        if not (is_open and isinstance(task, Smooth)):
+        """Return the method with the default step size that all ranks share, if it needs one."""
+        needs_step_size = self.algorithm.common_step and self.algorithm._unwrap().step_size is None
+        if not (needs_step_size and isinstance(task, Smooth)):
             return self.algorithm
-        own = 0.0 if self.algorithm.lowers_gain else lipschitz(task, self.algorithm)
-        if (smoothness := max(self._smoothness, own)) not in self._by_smoothness:
+        own_smoothness = 0.0 if self.algorithm.lowers_gain else lipschitz(task, self.algorithm)
+        if (smoothness := max(self._smoothness, own_smoothness)) not in self._by_smoothness:
             self._by_smoothness[smoothness] = self.algorithm.with_smoothness(smoothness)
         return self._by_smoothness[smoothness]
 
@@ -207,15 +207,15 @@ class NodeFactory:
         """The Lipschitz constant on which all ranks agree before round 0."""
         return common_smoothness(self.constants(), self.screen.linear, self.algorithm.steepest, self._robust)
 
-    def _make_channel(self, view: View, shape: tuple[int, int], consensus: bool) -> Channel | None:
+    def _make_channel(self, view: View, shape: tuple[int, int], is_consensus: bool) -> Channel | None:
         """Return a rank's channel, or None if its links are perfect and its attack is not rushing."""
         conditions = self.conditions
         age = None
         if conditions.unreliable and not self.config.asynchronous:  # Asynchronous transports drop messages themselves.
             age = conditions.age
-        rushing = self._rushing if shape[0] else frozenset()
-        joins = conditions.joins.get(view.rank, 0)
-        if not (age or joins or self.changing or self.compressor or view.rank in rushing):
+        rushing_ranks = self._rushing if shape[0] else frozenset()
+        join_round = conditions.joins.get(view.rank, 0)
+        if not (age or join_round or self.changing or self.compressor or view.rank in rushing_ranks):
             return None
         return Channel(
             view,
@@ -225,10 +225,10 @@ class NodeFactory:
             find_ages=conditions.find_ages if age else None,
             reach=conditions.reach,
             schedule=self.changing,
-            joins=joins,
+            joins=join_round,
             compressor=self.compressor,
-            consensus=consensus,
-            rushing=rushing,
+            consensus=is_consensus,
+            rushing=rushing_ranks,
         )
 
     @cached_property
@@ -255,35 +255,37 @@ class NodeFactory:
         return cast(CentralMethod, self.algorithm).with_tasks(tasks, self.info)
 
     def _make_knowledge(self, rank: int) -> Knowledge:
-        """Return what an omniscient attack on ``rank`` knows."""
+        """Return the global knowledge of the run that an omniscient attacker at ``rank`` has."""
         is_screened = Needs.UNSCREENED not in self.algorithm.needs
         screen = self.screen if is_screened else Average()  # A screen that is never called may not suit the messages.
         return Knowledge(rank, self.info.topology, self.algorithm, screen, self._colluders, self.task)
 
 
-def _check_first_message(wrapped: Algorithm[Any], task: Task, view: View) -> None:
+def _check_first_message(wrapped_method: Algorithm[Any], task: Task, view: View) -> None:
     """Raise CompatibilityError if the user's method sends more or longer vectors than ``message_shape`` declares."""
-    method = cast("Algorithm[Any]", wrapped._unwrap())
+    method = cast("Algorithm[Any]", wrapped_method._unwrap())
     if method.send.__module__.startswith("dmtl."):
         return
     try:
         node = Node(view, task, method, Average())
         state = node.start()
         message = method.send(state.model, state.view)
-        is_common = isinstance(message, tuple | list)
-        shapes = [np.shape(vector) for vector in (message if is_common else message[0])]
+        is_broadcast = isinstance(message, tuple | list)
+        shapes = [np.shape(vector) for vector in (message if is_broadcast else message[0])]
     except Exception:  # If the method is faulty in another way, the run itself reports that.
         return
     count, length = node.message_shape
     lengths = sorted({shape[0] for shape in shapes if len(shape) == 1} - {1})
     if not (count and lengths) or (len(shapes) <= count and lengths == [length]):
         return
-    sent = f"{len(shapes)} {'vector' if len(shapes) == 1 else 'vectors'} of length {' and '.join(map(str, lengths))}"
-    longest = "task.dim" if lengths[-1] == task.dim else lengths[-1]
+    description = (
+        f"{len(shapes)} {'vector' if len(shapes) == 1 else 'vectors'} of length {' and '.join(map(str, lengths))}"
+    )
+    max_length = "task.dim" if lengths[-1] == task.dim else lengths[-1]
     raise CompatibilityError(
-        f"{type(method).__name__!r} sends {sent}, and its message_shape is ({count}, {length}). "
+        f"{type(method).__name__!r} sends {description}, and its message_shape is ({count}, {length}). "
         + ("Pad the vectors to one length, and give" if len(lengths) > 1 else "Give")
-        + f" the class 'def message_shape(self, task): return {len(shapes)}, {longest}'."
+        + f" the class 'def message_shape(self, task): return {len(shapes)}, {max_length}'."
     )
 
 
@@ -294,17 +296,23 @@ def lipschitz(task: Task, method: Method) -> float:
     return task.smoothness * (method.gain(task) if isinstance(method, Algorithm) else 1.0)
 
 
-def common_smoothness(constants: Sequence[float], trusted: bool, steepest: float = inf, robust: bool = True) -> float:
+def common_smoothness(
+    constants: Sequence[float], trusted: bool, max_method_ratio: float = inf, robust: bool = True
+) -> float:
     """Return the Lipschitz constant L for the common step size 1 / L, given the ``constants`` of all ranks' tasks.
 
-    Normally it is the largest. If ranks are not ``trusted``, outliers are ignored, because a Byzantine rank or one with
-    broken data could stall all others with a huge constant. A rank whose own constant is larger then takes the smaller
-    step that it needs. Without ``robust``, outliers count up to 100 times the median. The method's ``steepest`` may
-    lower that.
+    Normally L is the largest constant. Unless ``is_trusted`` is set, outliers are ignored, because a Byzantine rank or
+    one with broken data could stall all others with a huge constant. A rank whose own constant is larger then takes the
+    smaller step that it needs. Without ``is_robust``, outliers count up to 100 times the median. In any case L is at
+    most ``max_method_ratio`` times the median, which is a limit that the method sets.
     """
     if robust and not trusted:
-        typical = largest_typical(constants)
-        constants = [max(number, 0.0) if number <= typical else typical for number in constants]
-    largest = max(constants)
-    most = steepest if trusted else min(steepest, _TYPICAL)
-    return largest if most == inf else min(largest, most * sorted(constants)[(len(constants) - 1) // 2])
+        max_typical = largest_typical(constants)
+        constants = [max(constant, 0.0) if constant <= max_typical else max_typical for constant in constants]
+    max_constant = max(constants)
+    max_ratio = max_method_ratio if trusted else min(max_method_ratio, _TYPICAL)
+    return (
+        max_constant
+        if max_ratio == inf
+        else min(max_constant, max_ratio * sorted(constants)[(len(constants) - 1) // 2])
+    )

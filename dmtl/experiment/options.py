@@ -1,4 +1,4 @@
-"""The options that describe an experiment: of the commands, and after ``--dmtl`` of a script with its own loop."""
+"""The command-line options of an experiment, for dmtl's commands and after ``--dmtl`` in a user's own script."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ SYNONYMS = {
     }.items()
     for synonym in synonyms.split()
 } | {"-n": "--ranks", "-o": "--out"}
-"""The option that the commands take for each name that other programs use."""
+"""For each option name that other programs use, the equivalent option of dmtl."""
 
 OPTIONS: dict[str, list[Callable[..., Any]]] = {
     "Data": [
@@ -344,22 +344,25 @@ def experiment(function: F) -> F:
 
 
 def select_options(*names: str) -> Callable[[F], F]:
-    """Return a decorator that adds the options with these parameter names, and those in sections with these titles."""
+    """Return a decorator that adds selected options. ``names`` are parameter names or titles of whole sections."""
 
-    def add(function: F) -> F:
+    def add_options(function: F) -> F:
         for title, options in reversed(OPTIONS.items()):
             for option in reversed(options):
                 if title in names or option(lambda: None).__click_params__[0].name in names:
                     function = option(function)
         return function
 
-    return add
+    return add_options
 
 
-def parsed(arguments: Sequence[str], where: str) -> dict[str, Any]:
-    """Return the options among these arguments by their names; raise ConfigError for anything else."""
+def parsed(arguments: Sequence[str], marker: str) -> dict[str, Any]:
+    """Parse command-line arguments into a dictionary of options; raise ConfigError for an invalid argument.
+
+    ``marker`` is the flag after which the arguments stand, for error messages.
+    """
     try:
-        options = click.command(where)(experiment(lambda **_: None)).make_context(where, [*arguments]).params
+        options = click.command(marker)(experiment(lambda **_: None)).make_context(marker, [*arguments]).params
     except click.UsageError as error:
-        raise ConfigError(f"after {where}: {error.format_message()} See 'dmtl run --help-all'.") from None
+        raise ConfigError(f"after {marker}: {error.format_message()} See 'dmtl run --help-all'.") from None
     return {key: value for key, value in options.items() if value not in (None, ()) and key != "trust_code"}

@@ -18,61 +18,68 @@ __all__ = ["by_rows", "divided", "placed"]
 FEW = 0.02
 """If a smaller fraction of links crosses processes, reordering would save less time than it costs."""
 _IMBALANCE = 1.05
-"""The most costs of a process, as a multiple of the mean, unless a single rank makes the difference."""
+"""The maximum load of a process as a multiple of the mean load, unless a single rank causes the excess."""
 _RESOLUTION = 100
-"""METIS takes whole numbers, and gets this one for the mean cost."""
+"""The integer weight that stands for the mean cost of a rank, since METIS takes only integers."""
 
 
 def placed(
-    config: Config, rows: Sequence[int], links: Callable[[], Links], collective: Collective
+    config: Config, row_counts: Sequence[int], make_links: Callable[[], Links], collective: Collective
 ) -> NDArray[np.int64]:
-    """Return the process of each rank, given how many ``rows`` each has. The call is collective.
+    """Return the process of each rank, given the ranks' ``row_counts``. The call is collective.
 
-    Process 0 stands in for ranks that may join at any time. Only two processes compute the assignment and share it.
+    Process 0 stands in for ranks that may join at any time. Only two processes compute the assignment, and they
+    broadcast it.
     """
-    ranks = len(rows)
-    if ranks < collective.size:
-        raise CompatibilityError(f"there are {ranks} ranks and {collective.size} processes. Start at most {ranks}.")
-    later = {rank for rank, round in parse_joins(config.join, ranks).items() if round is None}
-    if not config.place and later >= set(range(collective.size, ranks)):
-        return np.arange(ranks) * (np.arange(ranks) < collective.size)
+    rank_count = len(row_counts)
+    if rank_count < collective.size:
+        raise CompatibilityError(
+            f"there are {rank_count} ranks and {collective.size} processes. Start at most {rank_count}."
+        )
+    late_ranks = {rank for rank, round in parse_joins(config.join, rank_count).items() if round is None}
+    if not config.place and late_ranks >= set(range(collective.size, rank_count)):
+        return np.arange(rank_count) * (np.arange(rank_count) < collective.size)
 
-    def divide() -> list[int]:
-        assignment: list[int] = by_rows(rows, graph, collective.size).tolist()
+    def compute_assignment() -> list[int]:
+        assignment: list[int] = by_rows(row_counts, graph, collective.size).tolist()
         return assignment
 
-    graph = links()  # All processes build it, so that all raise its errors.
-    process = collective.broadcast(f"places of {ranks} ranks", "places", divide, [], list[int])
-    if len(process) != ranks or set(process) != set(range(collective.size)):
+    graph = make_links()  # All processes build it, so that all raise its errors.
+    process_of_rank = collective.broadcast(f"places of {rank_count} ranks", "places", compute_assignment, [], list[int])
+    if len(process_of_rank) != rank_count or set(process_of_rank) != set(range(collective.size)):
         raise ConfigError("process 0 gives ranks no places. Start all processes with the same command.")
-    return np.array(process, np.int64)
+    return np.array(process_of_rank, np.int64)
 
 
-def by_rows(rows: Sequence[int], links: Links, processes: int) -> NDArray[np.int64]:
+def by_rows(row_counts: Sequence[int], links: Links, processes: int) -> NDArray[np.int64]:
     """Return the process of each rank, keeping neighbours together and balancing the number of rows."""
-    fixed_cost = max(1.0, float(np.mean(rows)))  # A round costs something even with few rows.
-    return divided([count + fixed_cost for count in rows], links, processes)
+    fixed_cost = max(1.0, float(np.mean(row_counts)))  # A round costs something even with few rows.
+    return divided([count + fixed_cost for count in row_counts], links, processes)
 
 
-def divided(costs: Sequence[float], links: Links, processes: int, near: bool = True) -> NDArray[np.int64]:
+def divided(costs: Sequence[float], links: Links, processes: int, can_partition: bool = True) -> NDArray[np.int64]:
     """Return the process of each rank, balancing their ``costs``. No process is empty if there are enough ranks.
 
-    Each process gets consecutive ranks. With ``near`` the graph is partitioned, if that leaves fewer links between
-    processes.
+    By default each process gets consecutive ranks. With ``can_partition`` the graph is partitioned instead, if that
+    leaves fewer links between processes.
     """
 
-    def count_crossing(process: NDArray[np.int64]) -> int:
-        return int((process[links.source] != process[links.target]).sum())
+    def count_crossing(process_of_rank: NDArray[np.int64]) -> int:
+        return int((process_of_rank[links.source] != process_of_rank[links.target]).sum())
 
-    consecutive = _cut(np.arange(len(costs)), costs, processes)
-    if not near or len(costs) <= processes or count_crossing(consecutive) <= FEW * len(links.source):
-        return consecutive
-    undirected = linked(links.pairs, links.size, directed=False) if links.directed else links
-    return min([consecutive, *_partition(costs, undirected, processes)], key=count_crossing)
+    consecutive_assignment = _cut(np.arange(len(costs)), costs, processes)
+    if (
+        not can_partition
+        or len(costs) <= processes
+        or count_crossing(consecutive_assignment) <= FEW * len(links.source)
+    ):
+        return consecutive_assignment
+    undirected_links = linked(links.pairs, links.size, directed=False) if links.directed else links
+    return min([consecutive_assignment, *_partition(costs, undirected_links, processes)], key=count_crossing)
 
 
 def _partition(costs: Sequence[float], links: Links, processes: int) -> Iterator[NDArray[np.int64]]:
-    """Yield balanced assignments: by both methods of METIS, or without it by the reverse Cuthill-McKee order."""
+    """Yield balanced assignments from both methods of METIS, or from the reverse Cuthill-McKee order without METIS."""
     try:
         import pymetis
     except ImportError:
@@ -83,10 +90,10 @@ def _partition(costs: Sequence[float], links: Links, processes: int) -> Iterator
         return
     graph = pymetis.CSRAdjacency(links.start.tolist(), links.source.tolist())
     fair_share = sum(costs) / processes
-    # METIS prints complaints about parts that it leaves empty, beside a rank that outweighs them.
+    # Costs are capped, because a very heavy rank makes METIS leave parts empty and print complaints.
     weights = np.ceil(_RESOLUTION * np.minimum(costs, fair_share) / np.mean(costs)).astype(np.int64).tolist()
-    for recursive in (True, False):
-        parts = np.array(pymetis.part_graph(processes, graph, vweights=weights, recursive=recursive)[1], np.int64)
+    for is_recursive in (True, False):
+        parts = np.array(pymetis.part_graph(processes, graph, vweights=weights, recursive=is_recursive)[1], np.int64)
         loads = np.bincount(parts, costs, processes)
         is_balanced = loads.min() > 0 and loads.max() < max(_IMBALANCE * fair_share, fair_share + max(costs))
         yield parts if is_balanced else _cut(np.argsort(parts, kind="stable"), costs, processes)
@@ -94,9 +101,9 @@ def _partition(costs: Sequence[float], links: Links, processes: int) -> Iterator
 
 def _cut(order: NDArray[np.int64], costs: Sequence[float], processes: int) -> NDArray[np.int64]:
     """Return the process of each rank if each process gets consecutive ranks of ``order``."""
-    before = np.concatenate(([0.0], np.cumsum(np.asarray(costs, np.float64)[order])))
-    middle = (before[:-1] + before[1:]) / 2 / before[-1]
-    sorted_assignment = np.minimum((middle * processes).astype(np.int64), processes - 1)
+    cumulative_costs = np.concatenate(([0.0], np.cumsum(np.asarray(costs, np.float64)[order])))
+    midpoints = (cumulative_costs[:-1] + cumulative_costs[1:]) / 2 / cumulative_costs[-1]
+    sorted_assignment = np.minimum((midpoints * processes).astype(np.int64), processes - 1)
     if len(np.unique(sorted_assignment)) < min(processes, len(costs)):  # A few costs outweigh all others.
         sorted_assignment = np.arange(len(costs)) * processes // len(costs)
     assignment: NDArray[np.int64] = np.empty(len(sorted_assignment), np.int64)

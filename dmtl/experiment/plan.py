@@ -7,10 +7,10 @@ are divided among them. They compare it before round 0, so an error is reported 
 The user's request stays as it is, and each decision is recorded with its reason; see ``_planner.decisions``. Three
 functions make the decisions, each from top to bottom:
 
-* ``_make_plan`` decides what comes before the method, and what needs the finished tasks.
+* ``_make_plan`` decides the settings that precede the method, and those that need the finished tasks.
 * ``_plan_method`` decides the defence of one method. ``_run_method_planner`` lists the five kinds of method that have a
   planner of their own. Such a planner may call ``_plan_method`` for several methods, as that of ``auto`` does.
-* ``_complete_plan`` decides what follows from one screen. ``--screen auto`` calls it for each candidate.
+* ``_complete_plan`` decides the settings that follow from one screen. ``--screen auto`` calls it for each candidate.
 
 A setting is decided once. The few calls that replace an earlier decision pass ``revises=True``.
 """
@@ -60,7 +60,7 @@ __all__ = ["Byzantine", "Draft", "Plan", "plan", "plan_for_runner"]
 
 
 class _Caller(NamedTuple):
-    """What the planner knows of the entry point; see ``plan_for_runner``."""
+    """The planner's information about the entry point that has called it; see ``plan_for_runner``."""
 
     has_runner: bool = False
     choose_topology: Callable[[int], Spec] | None = None
@@ -141,21 +141,21 @@ def _plan_ranks(
 def _make_plan(
     request: Config, ranks: int, collective: Collective | None, tasks: Sequence[Task], caller: _Caller
 ) -> Plan:
-    """Make all decisions of a run."""
+    """Make all decisions of a run, and return its plan."""
     rules = choose_rules(true_format(request))
     method = make("algorithm", request.algorithm)
-    settings, method = decide_screened_form(Settings(request, request), method, rules)
-    settings = decide_attack(settings, method)
-    settings, situation = prepare(settings, method, rules, ranks, collective, tasks, caller.choose_topology)
+    log, method = decide_screened_form(Settings(request, request), method, rules)
+    log = decide_attack(log, method)
+    log, facts = prepare(log, method, rules, ranks, collective, tasks, caller.choose_topology)
 
-    draft = Draft(settings, rules, caller.has_runner, partial(_plan_method, situation))
+    draft = Draft(log, rules, caller.has_runner, partial(_plan_method, facts))
     run = _run_method_planner(method, draft)
 
-    run = decide_exact_local(run, settings, situation, draft.plan_method)
-    run = agree_on_rounds(run, situation)
+    run = decide_exact_local(run, log, facts, draft.plan_method)
+    run = agree_on_rounds(run, facts)
     run = decide_evaluations(run)
-    run = _record_planning(run, request, situation)
-    return _add_messages(run, request, situation)
+    run = _record_planning(run, request, facts)
+    return _add_messages(run, request, facts)
 
 
 def _run_method_planner(method: Method, draft: Draft) -> Plan:
@@ -165,74 +165,79 @@ def _run_method_planner(method: Method, draft: Draft) -> Plan:
     comments list all that each one may override. Planners are imported on demand, because most runs need none.
     """
     if method._sharing is Sharing.SIGNED_MODELS:
-        # The screened form of a penalty. Before: it leaves out stop, compressor, seconds and an asynchronous transport.
-        # After: rounds, and the plan's algorithm and setup; or it falls back to algorithm.screened=false.
+        # This plans the screened form of a penalty. Before assembling, it leaves out stop, compressor, seconds and an
+        # asynchronous transport. Afterwards it overrides rounds and the plan's algorithm and setup, or it falls back to
+        # algorithm.screened=false.
         from dmtl.experiment._defence.screened_setup import plan_screened
 
         return plan_screened(cast(Any, method), draft)
     if is_instance_of(method, "dmtl.algorithms._mixed_model.method:Auto"):  # It is a subclass of EmpiricalBayes.
-        # Before: it chooses the method, and may leave out the compressor. After: all that the next two planners
-        # override, or for 'median-pull' standardise, targets and algorithm.step_size.
+        # Before assembling, it chooses the method, and may leave out the compressor. Afterwards it overrides the same
+        # as the next two planners, or for 'median-pull' standardise, targets and algorithm.step_size.
         from dmtl.experiment._auto.choice import plan_auto
 
         return plan_auto(cast(Any, method), draft)
     if is_instance_of(method, "dmtl.algorithms._mixed_model.method:MixedModel"):
-        # After: standardise, targets, rounds, algorithm.flooding, algorithm.complete_rows, and the plan's algorithm
-        # and setup.
+        # After assembling, it overrides standardise, targets, rounds, algorithm.flooding, algorithm.complete_rows, and
+        # the plan's algorithm and setup.
         from dmtl.experiment._auto.mixed_setup import plan_mixed_model
 
         return plan_mixed_model(cast(Any, method), draft)
     if is_instance_of(method, "dmtl.algorithms._empirical_bayes.method:EmpiricalBayes"):
-        # After, with sealed=true: the plan's algorithm and setup.
+        # After assembling, it overrides the plan's algorithm and setup if sealed=true.
         from dmtl.experiment._auto.sealed_setup import plan_empirical_bayes
 
         return plan_empirical_bayes(cast(Any, method), draft)
     if is_instance_of(method, "dmtl.algorithms.coupled.local:Local"):
-        # Before: truthful_scales, or for a neural network the method's steps, optimizer and step_size.
+        # Before assembling, it decides truthful_scales, or for a neural network the method's steps, optimizer and
+        # step_size.
         from dmtl.experiment._alone import plan_local
 
         return plan_local(cast(Any, method), draft)
     return draft.assemble(method)
 
 
-def _plan_method(situation: Situation, settings: Settings, method: Method) -> Plan:
-    """Decide the defence of a method. The last step comes first, because it relieves the screen."""
-    if not settings.config.compressor:  # It may have given way to the defence of this method.
-        situation = situation._replace(network=situation.network._replace(compressor=None))
-    settings = decide_personalising(settings, method, situation)
-    settings, method = decide_strength(settings, method, situation)
-    if method is not situation.requested_method:
-        settings = settings.spell_out(algorithm=describe("algorithm", method))
-    settings, method = decide_step_size(settings, method, situation.data, count_batches(situation))
-    linked_method = method.for_links(situation.network.plain_links)
+def _plan_method(facts: Situation, log: Settings, method: Method) -> Plan:
+    """Decide the defence of a method, and return its plan.
+
+    Personalising is decided first, because that last step lowers the demands on the screen.
+    """
+    if not log.config.compressor:  # The method's planner may have removed the compressor.
+        facts = facts._replace(network=facts.network._replace(compressor=None))
+    log = decide_personalising(log, method, facts)
+    log, method = decide_strength(log, method, facts)
+    if method is not facts.requested_method:
+        log = log.spell_out(algorithm=describe("algorithm", method))
+    log, method = decide_step_size(log, method, facts.data, count_batches(facts))
+    linked_method = method.for_links(facts.network.plain_links)
     changes = list_changes(method, linked_method, "this default suits the links of the run.")
-    settings = settings.record(changes, revises=True)  # In a method of the user's own, this hook may change anything.
-    settings = decide_budgets(settings, linked_method, situation.network, situation.info)
-    return decide_screen(settings, linked_method, situation, partial(_complete_plan, situation, linked_method))
+    log = log.record(changes, revises=True)  # In a method of the user's own, this hook may change anything.
+    log = decide_budgets(log, linked_method, facts.network, facts.info)
+    return decide_screen(log, linked_method, facts, partial(_complete_plan, facts, linked_method))
 
 
-def _complete_plan(situation: Situation, method: Method, settings: Settings) -> Plan:
-    """Decide what follows from the screen, and check the result."""
-    network = situation.network
-    data = situation.data
-    screen = make_screen(settings.config.screen)
-    settings, method = decide_solver(settings, method, screen, situation)
-    settings = decide_held_out(settings, method, screen, situation)
-    settings = decide_rounds(settings, method, screen, situation)
-    settings = decide_scales(settings, method, data)
+def _complete_plan(facts: Situation, method: Method, log: Settings) -> Plan:
+    """Decide the settings that follow from the screen, and return the checked plan."""
+    network = facts.network
+    data = facts.data
+    screen = make_screen(log.config.screen)
+    log, method = decide_solver(log, method, screen, facts)
+    log = decide_held_out(log, method, screen, facts)
+    log = decide_rounds(log, method, screen, facts)
+    log = decide_scales(log, method, data)
 
-    bound = situation.bind(method)
-    warnings = check_method(settings, method, bound, screen, situation)
-    algorithm = explicit("algorithm", method, settings.config.algorithm)
-    config = settings.spell_out(algorithm=algorithm, screen=describe_screen(screen)).config
+    bound_method = facts.bind(method)
+    warnings = check_method(log, method, bound_method, screen, facts)
+    algorithm = explicit("algorithm", method, log.config.algorithm)
+    config = log.spell_out(algorithm=algorithm, screen=describe_screen(screen)).config
     return Plan(
         config=config,
-        request=settings.request,
-        decisions=settings.decisions,
+        request=log.request,
+        decisions=log.decisions,
         topology=network.topology,
-        info=situation.info,
+        info=facts.info,
         method=method,
-        algorithm=wrapped(bound, config, situation.info),
+        algorithm=wrapped(bound_method, config, facts.info),
         screen=screen,
         byzantine=network.byzantine,
         pool=data.pool,
@@ -241,16 +246,16 @@ def _complete_plan(situation: Situation, method: Method, settings: Settings) -> 
         warnings=(*warnings, *data.warnings, *network.warnings),
         conditions=network.conditions,
         changing=network.changing,
-        features=situation.feature_map,
-        shift=situation.shift,
+        features=facts.feature_map,
+        shift=facts.shift,
         compressor=network.compressor,
-        seat=situation.collective,
+        seat=facts.collective,
         apart=data.local_rows_only,
         own=data.own,
     )
 
 
-def _record_planning(run: Plan, request: Config, situation: Situation) -> Plan:
+def _record_planning(run: Plan, request: Config, facts: Situation) -> Plan:
     """Return the plan with a configuration that also holds the decisions which its values do not show."""
     config = run.config
     planning = Planning(
@@ -259,18 +264,18 @@ def _record_planning(run: Plan, request: Config, situation: Situation) -> Plan:
         has_fixed_length=bool(config.tune and not config.stop),
         chosen_rounds=config.rounds if run.last_third else 0,
         last_third=run.last_third,
-        can_personalise=can_personalise(config, run.method, situation),
+        can_personalise=can_personalise(config, run.method, facts),
     )
     return with_settings(run, settings_of(run).spell_out(planning=planning))
 
 
-def _add_messages(run: Plan, request: Config, situation: Situation) -> Plan:
+def _add_messages(run: Plan, request: Config, facts: Situation) -> Plan:
     """Return the plan with the notes and warnings of its decisions, its components and its data."""
-    explanations = [*list_explanations(request), *list_explanations(situation.network.config), *situation.data.notes]
+    explanations = [*list_explanations(request), *list_explanations(facts.network.config), *facts.data.notes]
     inferences = (
         *dict.fromkeys(explanations),
         *list_sentences(run.decisions, Notice.LOG),
-        *explain_knowledge(one.attack for one in run.byzantine.values()),
+        *explain_knowledge(faults.attack for faults in run.byzantine.values()),
         *run.inferences,
     )
     warnings = (

@@ -1,4 +1,4 @@
-"""Decide what a run does when a rank dies or rejoins, from what its method declares and what its settings allow.
+"""Decide how a run reacts when a rank dies or rejoins, from the declarations of its method and from its settings.
 
 Some methods cannot simply continue: their ranks must *regroup*, which means to agree on the remaining graph and restart
 on it. So must runs with --stop or --tune, because all ranks have to vote in the same rounds. Ranks can regroup only if
@@ -34,27 +34,29 @@ __all__ = ["Handling", "handling", "regroup", "rounds_needed", "steps_left"]
 STEPS = 30
 """The steps that a warm-started method is assumed to need to make up for a restart."""
 _CACHED_GRAPHS = 16
-"""The number of graphs that a process caches. Each step of a census of the survivors may bring a new one."""
+"""The number of graphs that a process caches. Each step in which survivors learn of failed links may add one."""
 
 
 @dataclass(frozen=True)
 class Handling:
-    """How the ranks of a run react when one of them dies or rejoins."""
+    """The reaction of a run's ranks when one of them dies or rejoins."""
 
     regroups: bool = False
-    """Whether they restart on the remaining graph."""
+    """Whether the ranks restart on the remaining graph."""
     stops: bool = False
-    """Whether they stop when a rank dies."""
+    """Whether the ranks stop when one of them dies."""
     obstacle: str = ""
     """A clause that says why no rank can rejoin from an earlier round. It is empty if one can."""
 
 
 def handling(plan: Plan, node: Node) -> Handling:
-    """Return how a run reacts to failures. The result is the same for each of its nodes."""
+    """Return a run's reaction to failures. The result is the same for each of its nodes."""
     config = plan.config
     recovery = plan.algorithm.recovery
-    voting = "--tune" if config.tune else "a run that ends by a rule (no --rounds, or --stop)" if config.stop else ""
-    if not node.message_shape[0] or config.rounds == OPEN_END or (recovery is Recovery.GOES_ON and not voting):
+    voting_reason = (
+        "--tune" if config.tune else "a run that ends by a rule (no --rounds, or --stop)" if config.stop else ""
+    )
+    if not node.message_shape[0] or config.rounds == OPEN_END or (recovery is Recovery.GOES_ON and not voting_reason):
         return Handling()
     name = repr(config.algorithm["name"])
     if recovery is Recovery.STOPS:
@@ -68,10 +70,13 @@ def handling(plan: Plan, node: Node) -> Handling:
         f"with {unreliable(plan.conditions, config)}": unreliable(plan.conditions, config),
         "with messages of one or two numbers": capacity(node.message_shape, node.dtype) < 1,
     }
-    if condition := next((text for text, present in obstacles.items() if present), ""):
-        stops = recovery is not Recovery.GOES_ON
-        obstacle = f"{name if stops else voting} needs all ranks to start again together, which they cannot {condition}"
-        return Handling(stops=stops, obstacle=obstacle)
+    if condition := next((text for text, is_present in obstacles.items() if is_present), ""):
+        must_stop = recovery is not Recovery.GOES_ON
+        obstacle = (
+            f"{name if must_stop else voting_reason} needs all ranks to start again together, "
+            f"which they cannot {condition}"
+        )
+        return Handling(stops=must_stop, obstacle=obstacle)
     return Handling(regroups=True)
 
 
@@ -99,18 +104,24 @@ def _rounds_per_step(plan: Plan, info: GraphInfo) -> int:
 
 @dataclass(eq=False)
 class _Graph:
-    """The connected components that remain when some links fall silent, and what has been built for each."""
+    """The connected components that remain after some links fail, with the objects that were built for them.
+
+    ``part`` (n,) is the component of each rank, and ``working`` (m,) marks the links that work in both directions.
+    """
 
     part: NDArray[np.int64]
     working: NDArray[np.bool_]
     infos: dict[int, GraphInfo] = field(default_factory=dict)
     plans: dict[int, Plan] = field(default_factory=dict)
     nodes: dict[int, tuple[Node, NDArray[np.intp]]] = field(default_factory=dict)
-    """The nodes by rank. ``infos`` and ``plans`` are by component."""
+    """The nodes by rank, whereas ``infos`` and ``plans`` are indexed by component."""
 
 
 class _Network:
-    """The plans and nodes of a run on the components of its graph. It reuses the collective results before round 0."""
+    """The plans and nodes of a run on the connected components that remain of its graph after failures.
+
+    It reuses the results of the collective calls before round 0.
+    """
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
@@ -118,34 +129,37 @@ class _Network:
         self.start = plan.topology.mixing.links.start
         self.warm = plan.algorithm.recovery is not Recovery.REPEATS and not plan.config.tune
 
-        def graph(silent: bytes) -> _Graph:
-            return _Graph(*parts(plan.topology, np.frombuffer(silent, np.int64).tolist()))
+        def make_graph(silent_links: bytes) -> _Graph:
+            return _Graph(*parts(plan.topology, np.frombuffer(silent_links, np.int64).tolist()))
 
-        self._graph = lru_cache(_CACHED_GRAPHS)(graph)
+        self._graph = lru_cache(_CACHED_GRAPHS)(make_graph)
 
     def info(self, rank: int, silent: NDArray[np.int64]) -> GraphInfo:
+        """Return the properties of the connected component that contains ``rank`` when these links are silent."""
         graph = self._graph(silent.tobytes())
-        if (part := int(graph.part[rank])) not in graph.infos:
-            survivors = Survivors(self._plan.topology, np.flatnonzero(graph.part == part), graph.working)
-            graph.infos[part] = GraphInfo(survivors, dtype=self._plan.config.dtype)
-        return graph.infos[part]
+        if (component := int(graph.part[rank])) not in graph.infos:
+            survivors = Survivors(self._plan.topology, np.flatnonzero(graph.part == component), graph.working)
+            graph.infos[component] = GraphInfo(survivors, dtype=self._plan.config.dtype)
+        return graph.infos[component]
 
     def enough(self, changed: int, info: GraphInfo) -> int:
-        step = _rounds_per_step(self._plan, info)
-        before = changed // _rounds_per_step(self._plan, self._plan.info) * step
-        return min(before, info.diameter + STEPS * step) if self.warm else before
+        """Return the number of rounds in which a restart catches up with a run that was interrupted in ``changed``."""
+        rounds_per_step = _rounds_per_step(self._plan, info)
+        equivalent_rounds = changed // _rounds_per_step(self._plan, self._plan.info) * rounds_per_step
+        return min(equivalent_rounds, info.diameter + STEPS * rounds_per_step) if self.warm else equivalent_rounds
 
     def node(self, rank: int, silent: NDArray[np.int64]) -> tuple[Node, NDArray[np.intp]]:
+        """Return a rank's node on its connected component, and the indices of its remaining neighbours among all."""
         graph = self._graph(silent.tobytes())
         plan = self._plan
         if rank not in graph.nodes:
             info = self.info(rank, silent)
-            part = int(graph.part[rank])
+            component = int(graph.part[rank])
             assert isinstance(info.topology, Survivors)
-            if part not in graph.plans:
-                graph.plans[part] = plan.among(info)
-            node = self._make_local_node(graph.plans[part], rank) if info.ranks == 1 else None
-            graph.nodes[rank] = node or graph.plans[part].node(rank), info.topology.rows(rank)
+            if component not in graph.plans:
+                graph.plans[component] = plan.among(info)
+            node = self._make_local_node(graph.plans[component], rank) if info.ranks == 1 else None
+            graph.nodes[rank] = node or graph.plans[component].node(rank), info.topology.rows(rank)
         return graph.nodes[rank]
 
     def _make_local_node(self, plan: Plan, rank: int) -> Node | None:

@@ -33,12 +33,12 @@ _CONFUSED = {"algorithm": ("screen", "task"), "attack": ("poison",), "poison": (
 
 
 def _collect_built_in() -> dict[str, Mapping[str, str]]:
-    by_kind: dict[str, Mapping[str, str]] = {}
+    paths_by_kind: dict[str, Mapping[str, str]] = {}
     for folder in FOLDERS:
         components: Mapping[str, Mapping[str, str]] = import_module(f"dmtl.{folder}").COMPONENTS
         for kind, paths in components.items():
-            by_kind[kind] = MappingProxyType({name: f"dmtl.{folder}.{path}" for name, path in paths.items()})
-    return by_kind
+            paths_by_kind[kind] = MappingProxyType({name: f"dmtl.{folder}.{path}" for name, path in paths.items()})
+    return paths_by_kind
 
 
 BUILTIN: Mapping[str, Mapping[str, str]] = MappingProxyType(_collect_built_in())
@@ -60,22 +60,22 @@ def _all_entry_points() -> Any:  # The type depends on the version of Python.
 
 def entry_points(group: str) -> metadata.EntryPoints:
     """Return the entry points of one group."""
-    selected: metadata.EntryPoints = _all_entry_points().select(group=group)
-    return selected
+    points: metadata.EntryPoints = _all_entry_points().select(group=group)
+    return points
 
 
 @cache
 def _discover(kind: str) -> dict[str, metadata.EntryPoint]:
     """Return the components of one kind that other packages add. Raises ConfigError if a name is taken."""
-    by_name: dict[str, metadata.EntryPoint] = {}
+    points_by_name: dict[str, metadata.EntryPoint] = {}
     for point in entry_points(group=f"dmtl.{kind.removesuffix('s')}s".replace("-", "_")):
-        if point.name in BUILTIN[kind] or point.name in by_name:
+        if point.name in BUILTIN[kind] or point.name in points_by_name:
             raise ConfigError(
                 f"the {kind} {point.name!r} of {point.value} has a name that is taken. "
                 f"Rename its entry point or uninstall that package."
             )
-        by_name[point.name] = point
-    return by_name
+        points_by_name[point.name] = point
+    return points_by_name
 
 
 def names(kind: str) -> list[str]:
@@ -97,7 +97,7 @@ def where(kind: str, name: str) -> str:
 
 
 def look_up_alias(kind: str, name: str) -> Alias | None:
-    """Return what a name stands for, unless a built-in or installed component has that very name."""
+    """Return the alias that a name matches, or None if there is none or a component has exactly that name."""
     if name in BUILTIN[kind] or is_place(name):
         return None
     alias = find_alias(kind, name, BUILTIN[kind])
@@ -106,15 +106,15 @@ def look_up_alias(kind: str, name: str) -> Alias | None:
 
 def _explain_unknown(kind: str, name: str) -> ConfigError:
     """Return the error for a name that no component of this kind has."""
-    if absent := describe_absent(kind, name):
-        return ConfigError(absent)
+    if message := describe_absent(kind, name):
+        return ConfigError(message)
     if alias := look_up_alias(kind, name):
         screen = f" It needs the screen {alias.screen!r}." if alias.screen else ""
         hint = f"Did you mean {alias.component!r}?{screen} {alias.difference}"
         return ConfigError(f"unknown {kind} {name!r}. {hint.strip()}")
-    for other in _CONFUSED.get(kind, ()):
-        if name != "auto" and (alias := find_alias(other, name, BUILTIN[other])):
-            option = "loss" if other == "task" else other
+    for other_kind in _CONFUSED.get(kind, ()):
+        if name != "auto" and (alias := find_alias(other_kind, name, BUILTIN[other_kind])):
+            option = "loss" if other_kind == "task" else other_kind
             return ConfigError(f"unknown {kind} {name!r}. It belongs to another option: --{option} {alias.component}.")
     return unknown(kind, name, names(kind))
 
@@ -122,8 +122,10 @@ def _explain_unknown(kind: str, name: str) -> ConfigError:
 def named(kind: str, path: str) -> str:
     """Return the registered name of the component at an import path, or the path itself if it has none."""
     # 'auto' may mean another component in a later release, so a stored run has the component's own name.
-    built_in = (name for name in sorted(BUILTIN[kind]) if BUILTIN[kind][name] == path and name != "auto")
-    return next(built_in, "") or next((name for name, point in _discover(kind).items() if point.value == path), path)
+    builtin_names = (name for name in sorted(BUILTIN[kind]) if BUILTIN[kind][name] == path and name != "auto")
+    return next(builtin_names, "") or next(
+        (name for name, point in _discover(kind).items() if point.value == path), path
+    )
 
 
 def find(kind: str, name: str) -> Any:
@@ -140,21 +142,21 @@ def find(kind: str, name: str) -> Any:
 
 
 def tasks_that_are(ability: type[Any]) -> str:
-    """List the tasks that inherit from ``ability``, for a message: "'hinge', 'mlp' or 'softmax'"."""
-    suitable = []
+    """Return the names of the tasks that inherit from ``ability`` as a phrase, such as "'hinge' or 'softmax'"."""
+    task_names = []
     for name in names("task"):
         task = typing.get_type_hints(find("task", name).build).get("return")
         if isinstance(task, type) and issubclass(task, ability):
-            suitable.append(name)
-    return _join_with_or(suitable)
+            task_names.append(name)
+    return _join_with_or(task_names)
 
 
 def methods_without(needs: Needs) -> str:
-    """List common methods that have none of these ``needs``, for a message."""
-    common = ("diffusion", "laplacian", "network-lasso", "fedavg-gossip")
-    return _join_with_or([name for name in common if not find("algorithm", name)().needs & needs])
+    """Return the names of common methods that have none of these ``needs``, as a phrase for a message."""
+    common_methods = ("diffusion", "laplacian", "network-lasso", "fedavg-gossip")
+    return _join_with_or([name for name in common_methods if not find("algorithm", name)().needs & needs])
 
 
 def _join_with_or(choices: list[str]) -> str:
-    *others, last = [repr(name) for name in choices] or ["'local'"]
-    return f"{', '.join(others)} or {last}" if others else last
+    *leading_names, last_name = [repr(name) for name in choices] or ["'local'"]
+    return f"{', '.join(leading_names)} or {last_name}" if leading_names else last_name

@@ -42,36 +42,46 @@ def rough_rows(pool: Pool, rows: Sequence[NDArray[np.int64]]) -> str:
     return digest.hexdigest()
 
 
-def rough_tasks(pool: Pool, own: OwnRanks) -> str:
-    """Return ``rough_rows`` of equally large generated tasks, from a pool with only the ``own`` ones; collective."""
-    rows = len(pool.y) // len(own.ranks)
-    starts = {rank: index * rows for index, rank in enumerate(own.ranks)}
+def rough_tasks(pool: Pool, own_ranks: OwnRanks) -> str:
+    """Return the same hash as ``rough_rows``, from a pool that has only this process's tasks. It is collective.
 
-    def add_up(rank: int) -> list[Vec]:
-        parts = (array[starts[rank] : starts[rank] + rows] for array in (pool.x, pool.y))
+    The tasks must be generated, and have equally many rows.
+    """
+    rows_per_task = len(pool.y) // len(own_ranks.ranks)
+    starts = {rank: index * rows_per_task for index, rank in enumerate(own_ranks.ranks)}
+
+    def sum_rank_rows(rank: int) -> list[Vec]:
+        parts = (array[starts[rank] : starts[rank] + rows_per_task] for array in (pool.x, pool.y))
         return [np.concatenate([_add_up(part, rank * part.size) for part in parts])]
 
-    totals = np.sum(own.ask_numbers("sums of the rows", add_up), axis=0).reshape(2, -1)
-    digest = hashlib.sha256(repr(((own.size * rows, pool.x.shape[1]), [rows] * own.size)).encode())
+    totals = np.sum(own_ranks.ask_numbers("sums of the rows", sum_rank_rows), axis=0).reshape(2, -1)
+    digest = hashlib.sha256(
+        repr(((own_ranks.size * rows_per_task, pool.x.shape[1]), [rows_per_task] * own_ranks.size)).encode()
+    )
     digest.update(b"".join(map(_round, totals)))
-    for divisor in (rows, 1, 1):  # These give the task, the group and the index of each row.
-        for start in range(0, own.size * rows, len(_WEIGHTS)):
-            digest.update((np.arange(start, min(start + len(_WEIGHTS), own.size * rows)) // divisor).data)
+    for divisor in (rows_per_task, 1, 1):  # These give the task, the group and the index of each row.
+        for start in range(0, own_ranks.size * rows_per_task, len(_WEIGHTS)):
+            digest.update(
+                (np.arange(start, min(start + len(_WEIGHTS), own_ranks.size * rows_per_task)) // divisor).data
+            )
     return digest.hexdigest()
 
 
 @np.errstate(over="ignore")
 def _add_up(array: NDArray[Any], position: int = 0) -> Vec:
-    """Return the weighted sums of the positive, the negative and the missing values, the first at that ``position``."""
-    flat = array.reshape(-1)
+    """Return the weighted sums (3,) of an array's positive values, negative values and indicators of NaN.
+
+    The weights depend on the position of each value, and the first value has the given ``position``.
+    """
+    values = array.reshape(-1)
     totals = np.zeros(3)
-    while len(flat):
+    while len(values):
         index, offset = divmod(position, len(_WEIGHTS))
-        weights = _WEIGHTS[offset : offset + len(flat)]
-        block = flat[: len(weights)].astype(np.float64, copy=False)
+        weights = _WEIGHTS[offset : offset + len(values)]
+        block = values[: len(weights)].astype(np.float64, copy=False)
         parts = np.fmax(block, 0.0), np.fmin(block, 0.0), np.isnan(block)
         totals += _WEIGHTS[index % len(_WEIGHTS)] * np.array([part @ weights for part in parts])
-        flat = flat[len(weights) :]
+        values = values[len(weights) :]
         position += len(weights)
     return totals
 

@@ -1,17 +1,17 @@
-"""The trained models of a finished run: rank-0003.safetensors among the ``host_files``.
+"""Read the trained models of a finished run, from files such as rank-0003.safetensors among its ``host_files``.
 
 Safetensors is an open format for named arrays: it holds no code, and other libraries read it. The arrays are
 
 model.0, model.1 ..   (d,) the local model; a mixture has several. Named layers are arrays of their own: model.0.head
 shares                (k,) the weight of each model in a prediction
 mean, deviation       (p,) the scale of the features: a feature is (x - mean) / deviation
-filling               (p,) replaces missing features, where the data had gaps
+filling               (p,) replaces missing features, if the data had missing values
 marginals             (g + 1, p) of --features auto: the agreed distribution of each feature; see ``_dictionary``
 training_moments      (2, p) mean and deviation of the features in the task's rows, for the linear models of auto
 count_limits          (k, 3 + q) the limit on the counts that each model predicts; see ``tasks._count_limit``
-statistics.0 ..       (s,) means and variances of the batch norms of a network, where it has any
-own.*, population.*   of a mixed model; see ``_stored_inference``
-complete.*            the same from the rows without gaps
+statistics.0 ..       (s,) means and variances of the batch norms of a neural network, where it has any
+own.*, population.*   the posterior and the population of a mixed model; see ``_stored_inference``
+complete.*            the same arrays, estimated from the rows without missing values
 
 The metadata ``dmtl`` is ``Facts`` as JSON, ``dmtl.format`` the number of the format, and ``dmtl.tasks`` the names of
 the tasks in the population.
@@ -57,61 +57,61 @@ __all__ = [
 ]
 
 MODELS_OF_FORMAT_1 = "dmtl.legacy.models:model_files"
-"""Makes the model files that format 1 lacks. It plans that run, so it is found by its name, as a component is."""
+"""The import path of the function that rebuilds the models of format 1. It needs the planner, so it loads lazily."""
 
 
 class Facts(msgspec.Struct, frozen=True):
-    """What describes the arrays."""
+    """The metadata of a model file, which describe its arrays."""
 
     label: str
-    """name of the task"""
+    """The name of the task."""
     columns: int
-    """p, number of features of the data"""
+    """The number p of features of the data."""
     features: tuple[str, ...] = ()
-    """their names; empty: they have none"""
+    """The names of the features, or an empty tuple if they have none."""
     kinds: tuple[str, ...] = ()
-    """names of the classes"""
+    """The names of the classes."""
     classes: int = 0
-    """number of classes; 0: numbers are predicted"""
+    """The number of classes, or 0 for regression."""
     task: dict[str, Any] = {}
-    """spec of the loss"""
+    """The spec of the loss."""
     mapping: dict[str, Any] | None = None
-    """spec of the map of the features"""
+    """The spec of the feature map."""
     seed: int = 0
-    """with which that map was drawn"""
+    """The seed with which the feature map was drawn."""
     layers: tuple[str, ...] = ()
-    """names of the parts of a model, in order"""
+    """The names of the model's layers, in order."""
     target: str = ""
     by: str = "task"
-    """column that names the task of each row"""
+    """The column that names the task of each row."""
     byzantine: bool = False
     level: float = 0.0
     unit: float = 1.0
-    """a predicted number is level + unit times the output of the model"""
+    """A numeric prediction is ``level + unit * output``, where the output is that of the model."""
     schema: Schema | None = None
-    """how the columns of files become features; None: by the names of the features"""
+    """The encoding of a file's columns as features. With None, columns are matched by the names of the features."""
     chosen: bool = False
-    """whether tasks of the data were left out"""
+    """Whether the run used only a selection of the data's tasks."""
     method: str = ""
-    """name of the method; empty in files that do not record it"""
+    """The name of the method, or an empty string in files that do not record it."""
     ranks: int = 0
-    """number of ranks of the run; 0 in files that do not record it"""
+    """The number of ranks of the run, or 0 in files that do not record it."""
     one_model: bool = False
-    """whether all ranks aimed at the same model, so that this one serves for other tasks too"""
+    """Whether all ranks trained one common model, so that this model serves for other tasks too."""
     has_sample: bool = False
-    """whether a population that lacks some tasks is a random sample, and not that of the nearest ones"""
+    """Whether a population that lacks some tasks holds a random sample of them, and not the nearest tasks."""
     has_gaps: bool = False
-    """whether the process of this task has filled gaps in its features"""
+    """Whether the process of this task has imputed missing values in its features."""
     has_complete_rows: bool = False
-    """whether the tasks have also sent summaries of their rows without gaps"""
+    """Whether the tasks have also sent summaries of their rows without missing values."""
     caution: int = 0
-    """a value of ``Caution``, where the method has no population that states it"""
+    """A value of ``Caution``, for a method that has no population in which to store it."""
     pixel_range: int = 0
-    """the number by which the integer pixels of new images are divided; 0 if the rows are no images"""
+    """The number by which the integer pixels of new images are divided, or 0 if the rows are not images."""
     image_shape: tuple[int, ...] = ()
-    """the axes of a training image; empty for other rows, and in files that do not record them"""
+    """The shape of a training image. It is empty for other data, and in files that do not record it."""
     pixel_bounds: tuple[float, float] | None = None
-    """the rounded range of the training pixels before that division, where it is recorded"""
+    """The rounded range of the training pixels before the division by ``pixel_range``, if it is recorded."""
 
 
 class Model(NamedTuple):
@@ -119,43 +119,43 @@ class Model(NamedTuple):
 
     facts: Facts
     models: Mat
-    """(k, d)"""
+    """The parameters (k, d) of the k models. Only a mixture has more than one."""
     shares: Vec
-    """(k,)"""
+    """The weight (k,) of each model in a prediction."""
     mean: Vec
-    """(p,)"""
+    """The mean (p,) that is subtracted from the features."""
     deviation: Vec
-    """(p,)"""
+    """The standard deviation (p,) by which the features are then divided."""
     filling: Vec | None
-    """(p,)"""
+    """The values (p,) that replace missing features, or None if the data had no missing values."""
     statistics: Mat = np.zeros((1, 0))
-    """(k, s)"""
+    """The running means and variances (k, s) of a neural network's batch norms."""
     own: OwnPosterior | None = None
-    """the uncertainty of the model, where the method gives one"""
+    """The posterior uncertainty of the model, if the method provides it."""
     population: Population | None = None
-    """what the rank knows about all tasks; in a large run only a few ranks of each process store it"""
+    """The rank's estimates for all tasks. In a large run, only a few ranks of each process store them."""
     marginals: Mat | None = None
-    """(g + 1, p) from which the map of ``--features auto`` is made"""
+    """The marginal distributions (g + 1, p) from which the map of ``--features auto`` is made."""
     complete_own: OwnPosterior | None = None
     complete_population: Population | None = None
-    """``own`` and ``population`` of the rows without gaps, which give the effects and flags but do not predict"""
+    """``own`` and ``population`` from the complete rows. They give the effects and flags, but do not predict."""
     training_moments: Mat | None = None
-    """(2, p) the mean of each feature in the task's rows, and its deviation there or else the larger ``deviation``"""
+    """The mean and standard deviation (2, p) of the features in the task's rows, the latter at least ``deviation``."""
     count_limits: Mat | None = None
-    """(k, 3 + q) the packed ``CountLimit`` of each model, for q mapped features; None: counts are not limited"""
+    """The packed ``CountLimit`` (k, 3 + q) of each model, for q mapped features, or None if counts are not limited."""
     origin: Path | None = None
-    """the configuration of its stored run, if the model names code that has yet to pass ``admit_stored_code``"""
+    """The configuration file of the model's run, if the model names code that has yet to pass ``admit_stored_code``."""
 
     @property
     def dictionary(self) -> Dictionary | None:
-        """The map of ``--features auto``; None for other features."""
+        """The feature map of ``--features auto``, or None for other features."""
         if self.marginals is None:
             return None
         return make_dictionary(self.marginals, self.facts.seed, self.facts.classes)
 
 
 def get_image_format(facts: Facts) -> ImageFormat | None:
-    """Return what a model knows of its training images, or None if its rows are no images."""
+    """Return the format of a model's training images, or None if it was not trained on images."""
     is_cnn = facts.task.get("name") == "cnn"
     if not (facts.pixel_range or is_cnn):
         return None
@@ -175,7 +175,10 @@ def make_component(model: Model, kind: Literal["task", "features"]) -> Any:
 
 
 def mark_own_code(model: Model) -> Model:
-    """Return a model that needs no folder to prove that its code is the user's own, or else the same model."""
+    """Return the model without its ``origin`` if all its code is the user's own, and otherwise unchanged.
+
+    A model without an origin needs no run folder to prove that its code may run.
+    """
     origin = model.origin
     is_own = origin and all(is_own_code(import_path, origin, is_of_model=True) for import_path in _list_code(model))
     return model._replace(origin=None) if is_own else model
@@ -186,74 +189,78 @@ def _list_code(model: Model) -> list[str]:
 
 
 def read_models(folder: Path, rank: int | None = None, files: ChosenFiles | None = None) -> dict[str, Model]:
-    """Return the models of a run by the names of their tasks, in the order of the ranks; or that of one ``rank``.
+    """Return a run's models by task name in the order of the ranks, or only the model of the given ``rank``.
 
-    The ``files`` of the folder are chosen unless they are given. Raises ResultsError if there are none, or if one
-    is damaged.
+    Without ``files``, ``choose_files`` selects the files of the folder. Raises ResultsError if there are no models, or
+    if one is damaged.
     """
     root = folder.expanduser()
     files = files or choose_files(root)
-    models = {number: read_model(place) for number, place in files.models.items() if rank in (None, number)}
+    models = {
+        model_rank: read_model(location) for model_rank, location in files.models.items() if rank in (None, model_rank)
+    }
     if not models:
         from pkgutil import resolve_name
 
         model_files = resolve_name(MODELS_OF_FORMAT_1)
-        models = {number: unpacked_model(file, root) for number, file in model_files(root, rank).items()}
-    by_task: dict[str, Model] = {}
-    for number, model in models.items():
+        models = {model_rank: unpacked_model(file, root) for model_rank, file in model_files(root, rank).items()}
+    models_by_task: dict[str, Model] = {}
+    for model_rank, model in models.items():
         label = model.facts.label
         origin = root.absolute() / "config.toml" if _list_code(model) else None
-        by_task[label if label not in by_task else f"{label} ({number})"] = model._replace(origin=origin)
-    if not by_task:
+        models_by_task[label if label not in models_by_task else f"{label} ({model_rank})"] = model._replace(
+            origin=origin
+        )
+    if not models_by_task:
         reasons = files.describe_outdated_models() or files.describe_other_runs()
         raise ResultsError(
             f"{folder} has no trained models. Give the folder of a run that has ended."
             + "".join(f" Note that {reason}" for reason in reasons)
         )
-    return by_task
+    return models_by_task
 
 
-def read_model(place: Place) -> Model:
-    """Return a model; raise ResultsError if it is damaged or something else."""
+def read_model(location: Place) -> Model:
+    """Read one model file; raise ResultsError if it is damaged or holds no model."""
     try:
-        content = place.read()
+        content = location.read()
     except OSError as error:
-        raise ResultsError(f"{place} holds no model of dmtl, or a damaged one: {error}.") from error
-    return unpacked_model(content, place)
+        raise ResultsError(f"{location} holds no model of dmtl, or a damaged one: {error}.") from error
+    return unpacked_model(content, location)
 
 
-def completed_model(model: Model, number: int) -> Model:
-    """Return a model of that format with the settings that its components have gained since."""
-    specs = completed({"task": model.facts.task, "features": model.facts.mapping}, number)
+def completed_model(model: Model, format_version: int) -> Model:
+    """Return the model with defaults for the settings that were added after its ``format_version``."""
+    specs = completed({"task": model.facts.task, "features": model.facts.mapping}, format_version)
     return model._replace(facts=msgspec.structs.replace(model.facts, task=specs["task"], mapping=specs["features"]))
 
 
 def unpacked_model(content: bytes, source: object) -> Model:
-    """Return the model in the content of a file; raise ResultsError if it is damaged or something else."""
+    """Return the model in the bytes of a file; raise ResultsError if they are damaged or hold no model."""
     from safetensors.numpy import load
 
     try:
-        length = int.from_bytes(content[:8], "little")
+        header_length = int.from_bytes(content[:8], "little")
         # The library returns the metadata for files only, and would open a pipe.
-        metadata = msgspec.json.decode(content[8 : 8 + length])["__metadata__"]
-        number = checked(int(metadata.get("dmtl.format", 2)), source)
+        metadata = msgspec.json.decode(content[8 : 8 + header_length])["__metadata__"]
+        format_version = checked(int(metadata.get("dmtl.format", 2)), source)
         facts = msgspec.json.decode(metadata["dmtl"], type=Facts)
-        tasks = msgspec.json.decode(metadata.get("dmtl.tasks", "[]"), type=list[str])
-        return completed_model(_model(facts, load(content), tasks), number)
+        task_names = msgspec.json.decode(metadata.get("dmtl.tasks", "[]"), type=list[str])
+        return completed_model(_model(facts, load(content), task_names), format_version)
     except NewerFormatError:
         raise
-    except Exception as error:  # a damaged file may raise nearly anything
-        why = " ".join(str(error).split()) or type(error).__name__
-        raise ResultsError(f"{source} holds no model of dmtl, or a damaged one: {why}.") from error
+    except Exception as error:  # A damaged file may raise nearly anything.
+        reason = " ".join(str(error).split()) or type(error).__name__
+        raise ResultsError(f"{source} holds no model of dmtl, or a damaged one: {reason}.") from error
 
 
-def _model(facts: Facts, arrays: Mapping[str, Any], tasks: Sequence[str]) -> Model:
-    """Return the model; raise ValueError if its arrays do not fit together."""
-    names = [f".{layer}" for layer in facts.layers] or [""]
+def _model(facts: Facts, arrays: Mapping[str, Any], task_names: Sequence[str]) -> Model:
+    """Assemble a model from the arrays of its file; raise ValueError if they do not fit together."""
+    suffixes = [f".{layer}" for layer in facts.layers] or [""]
     models = np.array(
-        [np.concatenate([arrays[f"model.{each}{name}"] for name in names]) for each in range(len(arrays["shares"]))]
+        [np.concatenate([arrays[f"model.{index}{key}"] for key in suffixes]) for index in range(len(arrays["shares"]))]
     )
-    statistics = np.array([arrays.get(f"statistics.{each}", np.zeros(0)) for each in range(len(models))])
+    statistics = np.array([arrays.get(f"statistics.{index}", np.zeros(0)) for index in range(len(models))])
     scale = arrays["mean"], arrays["deviation"]
     model = Model(facts, models, arrays["shares"], *scale, arrays.get("filling"), statistics)
     sizes = {len(model.mean), len(model.deviation), facts.columns, len(facts.features) or facts.columns}
@@ -270,12 +277,15 @@ def _model(facts: Facts, arrays: Mapping[str, Any], tasks: Sequence[str]) -> Mod
     if limits is not None and (limits.shape not in shapes or not np.isfinite(limits).all()):
         raise ValueError("its limits on counts do not fit its features")
     model = model._replace(training_moments=moments, count_limits=limits)
-    own = read_own(arrays, size)
-    population = read_population(arrays, size, tasks)
-    model = model._replace(own=own, population=population, marginals=_read_marginals(facts, arrays))
-    complete = {name.removeprefix("complete."): array for name, array in arrays.items() if name.startswith("complete.")}
+    posterior = read_own(arrays, size)
+    population = read_population(arrays, size, task_names)
+    model = model._replace(own=posterior, population=population, marginals=_read_marginals(facts, arrays))
+    complete_arrays = {
+        key.removeprefix("complete."): array for key, array in arrays.items() if key.startswith("complete.")
+    }
     return model._replace(
-        complete_own=read_own(complete, size), complete_population=read_population(complete, size, tasks)
+        complete_own=read_own(complete_arrays, size),
+        complete_population=read_population(complete_arrays, size, task_names),
     )
 
 

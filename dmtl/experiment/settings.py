@@ -1,4 +1,4 @@
-"""Normalise settings: whatever form a user writes at any entry point becomes the same plain values.
+"""Normalise settings, so that every form that a user may write at any entry point becomes the same plain values.
 
 A component is a string, a dictionary or an object, and a topology may also be a graph of networkx or an adjacency
 matrix. Byzantine ranks have four forms, of which the first two need ``attack=``, ``poison=`` or both:
@@ -62,32 +62,40 @@ _OPTIONAL = ("shift", "features", "time_varying", "compressor")
 _FLAGS = {"compress": "compressor", "split": "splits"}
 """The settings of those command-line options whose name differs."""
 _IMAGE_SETS = ("images", "mnist", "fashion-mnist", "cifar10", "cifar100")
-"""The data sources that give way to a folder of the same name with the user's tables."""
+"""The image data sets. If a local folder of the same name holds the user's tables, that folder is read instead."""
 _STATED_AS_ZERO = ("held_out", "curve_rows")
-"""The settings whose default 0 leaves the choice to the planner, whereas a stated 0 asks for none of these rows."""
+"""The settings whose default 0 leaves the choice to the planner, whereas an explicit 0 is taken literally."""
 _FETCHED_SETS = ("school", "landmine", "computer-survey", "parkinsons", "wisdm")
-"""These give way to a folder of the same name, unless it is empty or holds results."""
+"""The downloaded data sets. A local folder of the same name is read instead, unless it is empty or holds results."""
 _FAULTS = ("attack", "poison")
 _COUNT = re.compile(r"[-+.\d\s]*|[-+.,\d\s%]*@.*|.*%\s*")
-"""A text that is meant as a number or share of Byzantine ranks, perhaps with a mistake, and not as names."""
+"""The pattern of a number or share of Byzantine ranks, even a malformed one, as opposed to the names of tasks."""
 
 
-def gathered(flags: Mapping[str, Any], stored: Mapping[str, Any] | None = None) -> dict[str, Any]:
+def gathered(flags: Mapping[str, Any], stored_settings: Mapping[str, Any] | None = None) -> dict[str, Any]:
     """Merge command-line options into settings.
 
-    From the lowest priority to the highest, the sources are the ``stored`` settings of a resumed run, the file named by
-    the option ``config``, the other options, and the option ``assignments``. An option that is None was not given.
+    From the lowest priority to the highest, the sources are the ``stored_settings`` of a resumed run, the file
+    named by the option ``config``, the other options, and the option ``assignments``. An option that is None was not
+    given.
     """
-    given = {key: value for key, value in flags.items() if not (value is None or (type(value) is tuple and not value))}
-    path = given.pop("config", None)
-    assignments = given.pop("assignments", ())
-    file = numbered(read_file(os.fspath(path)), path) if path else {}
-    if stored:
-        file = {**overridden(stored, file), "format": stored["format"], "out": stored["out"]}
-    settings = combine(file, given, assignments)
+    options = {
+        key: value for key, value in flags.items() if not (value is None or (type(value) is tuple and not value))
+    }
+    path = options.pop("config", None)
+    assignments = options.pop("assignments", ())
+    file_settings = numbered(read_file(os.fspath(path)), path) if path else {}
+    if stored_settings:
+        file_settings = {
+            **overridden(stored_settings, file_settings),
+            "format": stored_settings["format"],
+            "out": stored_settings["out"],
+        }
+    settings = combine(file_settings, options, assignments)
     if path:
-        typed = overridden({"byzantine": 1}, given)  # An attack alone is valid if the file has the Byzantine ranks.
-        admit_stored_settings(Path(path), settings, typed)
+        # An attack alone is valid if the file has the Byzantine ranks.
+        explicit_settings = overridden({"byzantine": 1}, options)
+        admit_stored_settings(Path(path), settings, explicit_settings)
     return settings
 
 
@@ -103,9 +111,11 @@ def read_file(path: str) -> dict[str, Any]:
         raise ConfigError(f"--config {path} is not TOML: {error}.") from None
 
 
-def combine(file: Mapping[str, Any], flags: Mapping[str, Any], assignments: Sequence[str] = ()) -> dict[str, Any]:
+def combine(
+    file_settings: Mapping[str, Any], flags: Mapping[str, Any], assignments: Sequence[str] = ()
+) -> dict[str, Any]:
     """Return the settings of a file, overridden by flags, and both by ``key.key=value`` assignments."""
-    raw = overridden(overridden({}, file), flags)
+    settings = overridden(overridden({}, file_settings), flags)
     changed_keys = [str(key).replace("-", "_") for key in flags]
     for text in assignments:
         path, equals, value = text.partition("=")
@@ -114,50 +124,50 @@ def combine(file: Mapping[str, Any], flags: Mapping[str, Any], assignments: Sequ
         keys = path.strip().replace("-", "_").split(".")
         NESTING.check(f"--set {keys[0]}", len(keys))
         check_nesting(f"--set {keys[0]}", value)
-        _assign(raw, keys, _parse_value(value.strip()))
+        _assign(settings, keys, _parse_value(value.strip()))
         changed_keys.append(keys[0])
     # A file that dmtl has written names every setting, so the result no longer shows which of them were changed.
-    return mark_stated(raw, changed_keys) if is_dump(raw) and not is_dump(flags) else raw
+    return mark_stated(settings, changed_keys) if is_dump(settings) and not is_dump(flags) else settings
 
 
-def mark_stated(raw: Mapping[str, Any], stated_keys: Collection[str]) -> dict[str, Any]:
-    """Return settings whose table ``planning`` records those of the stated keys that have their default value."""
-    zeros = [key for key in _STATED_AS_ZERO if key in stated_keys and _is_zero(raw[key])]
-    planning = raw.get("planning", {})
+def mark_stated(settings: Mapping[str, Any], stated_keys: Collection[str]) -> dict[str, Any]:
+    """Return the settings with a record, in ``planning``, of the stated keys whose value is the default 0."""
+    zero_keys = [key for key in _STATED_AS_ZERO if key in stated_keys and _is_zero(settings[key])]
+    planning = settings.get("planning", {})
     if isinstance(planning, msgspec.Struct):
         planning = msgspec.to_builtins(planning)
-    recorded = planning.get("stated_defaults", ()) if isinstance(planning, Mapping) else None
-    if not (zeros and isinstance(recorded, list | tuple)):  # ``config.load`` refuses a malformed table.
-        return dict(raw)
-    stated_defaults = [*recorded, *(key for key in zeros if key not in recorded)]
-    return {**raw, "planning": {**planning, "stated_defaults": stated_defaults}}
+    recorded_keys = planning.get("stated_defaults", ()) if isinstance(planning, Mapping) else None
+    if not (zero_keys and isinstance(recorded_keys, list | tuple)):  # ``config.load`` refuses a malformed table.
+        return dict(settings)
+    stated_defaults = [*recorded_keys, *(key for key in zero_keys if key not in recorded_keys)]
+    return {**settings, "planning": {**planning, "stated_defaults": stated_defaults}}
 
 
 def overridden(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
     """Apply changes, given in any form, to settings. An attack or a poison alone applies to all Byzantine ranks."""
-    changed = {_FLAGS.get(key, str(key).replace("-", "_")): _to_builtin(value) for key, value in changes.items()}
-    for key, value in changed.items():
+    overrides = {_FLAGS.get(key, str(key).replace("-", "_")): _to_builtin(value) for key, value in changes.items()}
+    for key, value in overrides.items():
         _check_depth(key, value)
-    if isinstance(changed.get("tune"), bool):  # True is the option without a value.
-        changed["tune"] = "auto" if changed["tune"] else ""
-    if _is_none(changed.get("private")):
-        changed["private"] = ""
-    if isinstance(changed.get("splits"), str):
-        changed["splits"] = [changed["splits"]]
-    if isinstance(parts := changed.get("partition"), tuple | str):  # With an @ it splits the network, not the data.
-        del changed["partition"]
+    if isinstance(overrides.get("tune"), bool):  # True is the option without a value.
+        overrides["tune"] = "auto" if overrides["tune"] else ""
+    if _is_none(overrides.get("private")):
+        overrides["private"] = ""
+    if isinstance(overrides.get("splits"), str):
+        overrides["splits"] = [overrides["splits"]]
+    if isinstance(parts := overrides.get("partition"), tuple | str):  # With an @ it splits the network, not the data.
+        del overrides["partition"]
         for part in [parts] if isinstance(parts, str) else parts:
-            changed |= {"splits": [*changed.get("splits", ()), part]} if "@" in part else {"partition": part}
-    faults = {key: fault for key in _FAULTS if (fault := changed.pop(key, None)) is not None}
-    ranks = changed.pop("byzantine", None)
+            overrides |= {"splits": [*overrides.get("splits", ()), part]} if "@" in part else {"partition": part}
+    faults = {key: fault for key in _FAULTS if (fault := overrides.pop(key, None)) is not None}
+    ranks = overrides.pop("byzantine", None)
     if ranks is None and faults and not settings.get("byzantine"):
         advice = advise("byzantine", 2, "Add their number, as in {}, or a list of them.")
         raise ConfigError(f"{advise('attack')} and {advise('poison')} need Byzantine ranks. " + advice)
     if ranks is not None or faults:
-        changed["byzantine"] = [
+        overrides["byzantine"] = [
             group | faults for group in _parse_groups(settings["byzantine"] if ranks is None else ranks)
         ]
-    return {**settings, **changed}
+    return {**settings, **overrides}
 
 
 def spelled(key: str, value: Any) -> Any:
@@ -181,37 +191,45 @@ def spelled(key: str, value: Any) -> Any:
     return value
 
 
-def to_spec(kind: str, given: Any, where: str) -> Spec:
-    """Convert a component in any form to a spec. ``where`` names the setting, for error messages."""
-    given = _to_builtin(given)
-    if kind == "topology" and (hasattr(given, "__array__") or hasattr(given, "toarray")):
+def to_spec(kind: str, component: Any, setting_name: str) -> Spec:
+    """Convert a component in any form to a spec. ``setting_name`` names the setting, for error messages."""
+    component = _to_builtin(component)
+    if kind == "topology" and (hasattr(component, "__array__") or hasattr(component, "toarray")):
         from dmtl.network.generators._objects import convert_matrix  # It loads networkx.
 
-        given = convert_matrix(given)
+        component = convert_matrix(component)
     networkx = sys.modules.get("networkx")
-    if kind == "topology" and networkx and isinstance(given, networkx.Graph):
-        return Given({"name": "graph", "crc": f"{zlib.crc32(as_text(given).encode()):08x}"}, GivenGraph(given))
-    if isinstance(given, type):
-        raise ConfigError(f"{where} is the class {given.__name__}. Give an object of it: {given.__name__}().")
-    if dataclasses.is_dataclass(given) and not isinstance(given, BASES[kind]):
-        if other := next((other for other, bases in BASES.items() if isinstance(given, bases)), ""):
-            raise ConfigError(f"{where} is {given!r}, which is of the kind {other!r}. Give one of the kind {kind!r}.")
-        values = {field.name: getattr(given, field.name) for field in dataclasses.fields(given) if field.init}
-        given = as_component(kind, type(given), type(given).__qualname__)(**values)
-    if isinstance(given, BASES[kind]):
-        return Given(describe(kind, given), given)
-    return parse(_name_source(given) if kind == "data" and isinstance(given, str) else given, where)
+    if kind == "topology" and networkx and isinstance(component, networkx.Graph):
+        return Given({"name": "graph", "crc": f"{zlib.crc32(as_text(component).encode()):08x}"}, GivenGraph(component))
+    if isinstance(component, type):
+        raise ConfigError(
+            f"{setting_name} is the class {component.__name__}. Give an object of it: {component.__name__}()."
+        )
+    if dataclasses.is_dataclass(component) and not isinstance(component, BASES[kind]):
+        if other_kind := next((other_kind for other_kind, bases in BASES.items() if isinstance(component, bases)), ""):
+            raise ConfigError(
+                f"{setting_name} is {component!r}, which is of the kind {other_kind!r}. Give one of the kind {kind!r}."
+            )
+        values = {field.name: getattr(component, field.name) for field in dataclasses.fields(component) if field.init}
+        component = as_component(kind, type(component), type(component).__qualname__)(**values)
+    if isinstance(component, BASES[kind]):
+        return Given(describe(kind, component), component)
+    return parse(_name_source(component) if kind == "data" and isinstance(component, str) else component, setting_name)
 
 
 def _check_depth(setting: str, value: Any) -> None:
     """Raise ConfigError for tables and lists that are nested too deeply for the recursive code that reads them."""
     level = [value]
     depth = 0
-    # By identity, so that a list which contains itself twice does not double in each level.
+    # Containers are deduplicated by identity, so a list that contains itself twice does not double at each level.
     while containers := {id(item): item for item in level if isinstance(item, dict | list | tuple)}:
         depth += 1
         NESTING.check(setting, depth)
-        level = [item for each in containers.values() for item in (each.values() if isinstance(each, dict) else each)]
+        level = [
+            item
+            for container in containers.values()
+            for item in (container.values() if isinstance(container, dict) else container)
+        ]
 
 
 def _is_zero(value: Any) -> bool:
@@ -233,9 +251,9 @@ def _to_builtin(value: Any) -> Any:
     return value.item() if isinstance(value, np.generic) else value
 
 
-def _parse_groups(given: Any) -> list[dict[str, Any]]:
+def _parse_groups(byzantine: Any) -> list[dict[str, Any]]:
     """Convert Byzantine ranks in any form to a list of groups."""
-    value = None if _is_none(given) else _to_builtin(given)
+    value = None if _is_none(byzantine) else _to_builtin(byzantine)
     if isinstance(value, str | float):
         text = str(value)
         try:
@@ -259,7 +277,7 @@ def _parse_groups(given: Any) -> list[dict[str, Any]]:
         if all(type(part) in (int, str) for part in parts):
             return [{"attack": None, "poison": None, "ranks": parts}]
     raise ConfigError(
-        f"byzantine is {given!r}. Write a number, a list of ranks or names, a dictionary from these to attacks, or "
+        f"byzantine is {byzantine!r}. Write a number, a list of ranks or names, a dictionary from these to attacks, or "
         f'a list of tables: [{{ count = 1, attack = "NAME" }}].'
     )
 
@@ -269,11 +287,14 @@ def _name_fault(fault: Any) -> str:
 
 
 def _name_source(text: str) -> str:
-    """Return a data source with its name, if it is a bare path to a file or folder, perhaps followed by settings."""
+    """Return a data source with the prefix ``file:`` or ``images:`` if it is a bare path, and otherwise unchanged.
+
+    The path names a file or a folder, and may be followed by settings.
+    """
     name = text.partition(":")[0].strip()
-    is_named = name in BUILTIN["data"] or name in names("data")  # The second opens a file of each installed package.
+    is_named = name in BUILTIN["data"] or name in names("data")  # ``names`` reads a file of each package.
     is_path = text in (*_IMAGE_SETS, *_FETCHED_SETS) and Path(text).exists()
-    if is_path and text in _FETCHED_SETS:  # As after --data school --out school.
+    if is_path and text in _FETCHED_SETS:  # The folder may come from --data school --out school.
         files = {file.name for file in Path(text).glob("[!.]*")}
         is_path = bool(files) and files.isdisjoint(("config.toml", "study.json"))
     if is_named and not is_path:
@@ -288,23 +309,23 @@ def _name_source(text: str) -> str:
     return f"file:{text}"
 
 
-def _assign(raw: dict[str, Any], path: list[str], value: Any) -> None:
+def _assign(settings: dict[str, Any], path: list[str], value: Any) -> None:
     """Set one nested value. A component given as a string is parsed into its settings first."""
-    head, *rest = path
-    if not rest:
-        raw[head] = value
+    key, *inner_keys = path
+    if not inner_keys:
+        settings[key] = value
         return
-    inner = raw.get(head, {})
-    if head in SPEC_KEYS:
-        inner = to_spec(head.replace("_", "-"), raw.get(head, DEFAULTS.get(head, {})), head)
-    elif not isinstance(inner, dict):
-        raise ConfigError(f"--set {'.'.join(path)}: {head!r} is a single value. Write --set {head}=VALUE.")
-    raw[head] = dict(inner)
-    _assign(raw[head], rest, value)
+    table = settings.get(key, {})
+    if key in SPEC_KEYS:
+        table = to_spec(key.replace("_", "-"), settings.get(key, DEFAULTS.get(key, {})), key)
+    elif not isinstance(table, dict):
+        raise ConfigError(f"--set {'.'.join(path)}: {key!r} is a single value. Write --set {key}=VALUE.")
+    settings[key] = dict(table)
+    _assign(settings[key], inner_keys, value)
 
 
 def _parse_value(text: str) -> Any:
-    """Return ``text`` as a TOML value, or as a plain string if it is none."""
+    """Return ``text`` as a TOML value, or as a plain string if it is not valid TOML."""
     try:
         return tomllib.loads(f"value = {text}")["value"]
     except ValueError:  # A number with thousands of digits raises it too.

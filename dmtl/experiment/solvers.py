@@ -1,4 +1,4 @@
-"""Let a method choose its solver and its other open settings from the circumstances of a run."""
+"""Let a method choose its solver and its other unstated settings from the facts of a run."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from dmtl.formats.table import FIRST_FORMAT_WITH_HELD_OUT_SCORES
 __all__ = ["count_batches", "decide_solver", "has_batches", "needs_gradients"]
 
 
-def decide_solver(settings: Settings, method: Method, screen: Screen, situation: Situation) -> tuple[Settings, Method]:
+def decide_solver(log: Settings, method: Method, screen: Screen, facts: Situation) -> tuple[Settings, Method]:
     """Apply the decisions of ``Method._decide_settings``. Raises CompatibilityError if an option rules them out."""
-    decisions = method._decide_settings(_describe_run(settings, screen, situation))
+    decisions = method._decide_settings(_describe_run(log, screen, facts))
     # The hook ``for_links`` of a user's subclass may have chosen the same settings, without knowing the screen.
-    settings, method = settings.change_method(method, decisions, revises=True)
-    config = settings.config
+    log, method = log.change_method(method, decisions, revises=True)
+    config = log.config
     limit = method._force_limit
     if limit and getattr(method, limit.setting) is not None and Needs.DUAL in method.needs and certifies(config.stop):
         raise CompatibilityError(
@@ -37,50 +37,52 @@ def decide_solver(settings: Settings, method: Method, screen: Screen, situation:
             f"the asynchronous form of {config.algorithm['name']!r} compares the versions of the records in its "
             f"messages, and {config.compressor['name']!r} would change them. Leave out --compress."
         )
-    return settings, method
+    return log, method
 
 
-def _describe_run(settings: Settings, screen: Screen, situation: Situation) -> Circumstances:
-    config = settings.config
-    network = situation.network
-    known_attackers = {} if situation.hides_attackers else network.byzantine
+def _describe_run(log: Settings, screen: Screen, facts: Situation) -> Circumstances:
+    """Return the facts of the run from which a method chooses its unstated settings."""
+    config = log.config
+    network = facts.network
+    known_attackers = {} if facts.hides_attackers else network.byzantine
     is_lossy = network.conditions.unreliable or config.asynchronous
     is_complete = not (is_lossy or config.time_varying or config.splits or config.join)
     is_distorted = network.byzantine or not screen.linear or config.compressor or network.topology.directed
-    may_choose = true_format(config) >= FIRST_FORMAT_WITH_HELD_OUT_SCORES
+    can_choose = true_format(config) >= FIRST_FORMAT_WITH_HELD_OUT_SCORES
     return Circumstances(
         name=config.algorithm["name"],
-        is_open=lambda name: may_choose and settings.find_stated(METHOD + name) is None,
-        tasks=situation.tasks,
+        is_open=lambda name: can_choose and log.find_stated(METHOD + name) is None,
+        tasks=facts.tasks,
         rounds=config.rounds,
         has_stream=bool(config.stream),
         has_screen=not screen.linear,
-        can_hold_out=situation.can_hold_out,
+        can_hold_out=facts.can_hold_out,
         attackers=max(exposed(network.topology, known_attackers).values(), default=0),
         has_complete_rounds=is_complete,
         has_exact_messages=is_complete and not is_distorted,
-        needs_gradients=needs_gradients(config, situation.tasks),
-        prefers_local_solves=_prefers_local_solves(config, screen, situation),
-        batches=count_batches(situation),
+        needs_gradients=needs_gradients(config, facts.tasks),
+        prefers_local_solves=_prefers_local_solves(config, screen, facts),
+        batches=count_batches(facts),
     )
 
 
-def _prefers_local_solves(config: Config, screen: Screen, situation: Situation) -> bool:
-    # Without an anchor or a last step, long steps would only speed up a drift that attackers cause.
-    if not (situation.hides_attackers and situation.rules.solves_locally and (config.personalise or screen.anchored)):
+def _prefers_local_solves(config: Config, screen: Screen, facts: Situation) -> bool:
+    """Return whether a method should solve its local problem exactly in each round, in place of a gradient step."""
+    # Without an anchored screen or personalising, long steps would only speed up a drift that attackers cause.
+    if not (facts.hides_attackers and facts.rules.solves_locally and (config.personalise or screen.anchored)):
         return False
-    if situation.tasks:
-        return all(isinstance(task, Proximable) and task.direct_prox for task in situation.tasks)
+    if facts.tasks:
+        return all(isinstance(task, Proximable) and task.direct_prox for task in facts.tasks)
     loss = config.task or {}
     return loss.get("name") == "least-squares" and loss.get("l2") != "auto"
 
 
-def count_batches(situation: Situation) -> int:
-    """Return the most mini-batches in an epoch of any rank."""
-    if situation.tasks:
-        return max(task.batches for task in situation.tasks)
-    batch = situation.data.task.batch
-    return ceil(situation.data.longest / batch) if batch else 1
+def count_batches(facts: Situation) -> int:
+    """Return the largest number of mini-batches in an epoch of any rank."""
+    if facts.tasks:
+        return max(task.batches for task in facts.tasks)
+    batch_size = facts.data.task.batch
+    return ceil(facts.data.longest / batch_size) if batch_size else 1
 
 
 def has_batches(config: Config, tasks: Sequence[Task]) -> bool:
@@ -89,6 +91,6 @@ def has_batches(config: Config, tasks: Sequence[Task]) -> bool:
 
 
 def needs_gradients(config: Config, tasks: Sequence[Task]) -> bool:
-    """Return whether the losses rule out the fast solvers, whatever the messages are."""
-    mixed = len({(isinstance(task, Proximable), isinstance(task, Curved)) for task in tasks}) > 1
-    return bool(has_batches(config, tasks) or mixed or config.stream or config.private)
+    """Return whether the losses allow only gradient steps and rule out faster solvers, whatever the messages are."""
+    has_mixed_tasks = len({(isinstance(task, Proximable), isinstance(task, Curved)) for task in tasks}) > 1
+    return bool(has_batches(config, tasks) or has_mixed_tasks or config.stream or config.private)

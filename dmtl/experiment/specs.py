@@ -1,4 +1,4 @@
-"""Specs: the plain description of a component, and its conversions to and from strings and objects.
+"""Convert between strings, objects and specs. A spec is a dictionary of a component's name and settings.
 
 A string looks like ``torus:2x4``, ``trimmed-mean:b=1`` or ``nnm:f=2+trimmed-mean:b=2``. A component from the user's
 code is ``own.py:Class:key=value`` or ``package.module:Class:key=value``. A setting may itself be a component, as in
@@ -52,13 +52,13 @@ Spec = dict[str, Any]
 """A component's ``name`` and its given settings. A value without a key is stored under '', for the first field."""
 
 BUDGETS = ("b", "f")
-"""The letters of papers for the number of Byzantine neighbours. A built-in component takes either for its own."""
+"""The two symbols that papers use for the number of Byzantine neighbours. A built-in component accepts either."""
 LARGEST = 10**9
 """The largest integer that a setting may have, so that counts and indices fit into machine integers."""
 EXTREME = 1e30
 """The largest finite number in a setting, and the inverse of the smallest, so that products of a few stay finite."""
 NESTED_KINDS: Mapping[Any, str] = {Attack: "attack", Penalty: "penalty", Penalty | None: "penalty", Linked: "penalty"}
-"""The kind of each type of setting that is itself a component."""
+"""For each type of setting that is itself a component, the kind of that component."""
 
 
 class Given(dict[str, Any]):
@@ -70,7 +70,7 @@ class Given(dict[str, Any]):
 
 
 class Explained(dict[str, Any]):
-    """A spec that is not as the user has written it, with the sentence that tells the user so."""
+    """A spec that differs from the user's input, with a sentence that explains the difference to the user."""
 
     def __init__(self, spec: Spec, sentence: str) -> None:
         super().__init__(spec)
@@ -80,47 +80,52 @@ class Explained(dict[str, Any]):
         return Explained({**self, **changes}, self.sentence)
 
 
-def parse(text: Any, where: str) -> Spec:
-    """Parse one component into a spec. ``where`` is its option or key. A graph may be given as a bare file path."""
+def parse(text: Any, setting_name: str) -> Spec:
+    """Parse one component into a spec. A graph may be given as a bare file path.
+
+    ``setting_name`` is the option or key that holds the component.
+    """
     if isinstance(text, Mapping) and isinstance(text.get("name"), str):
         return text if isinstance(text, Given | Explained) else dict(text)
     if not isinstance(text, str):
-        raise ConfigError(f'{where} is {text!r}. Write a string, or a table {{ name = "NAME", key = value }}.')
+        raise ConfigError(f'{setting_name} is {text!r}. Write a string, or a table {{ name = "NAME", key = value }}.')
     if (
-        where in ("topology", "graph") and ":" not in text and "." in text.partition(",")[0]
+        setting_name in ("topology", "graph") and ":" not in text and "." in text.partition(",")[0]
     ):  # An import path has a colon.
         text = f"file:{text}"
-    name, _, rest = text.strip().partition(":")
+    name, _, settings_text = text.strip().partition(":")
     if is_place(name):
-        attribute, _, rest = rest.partition(":")
+        attribute, _, settings_text = settings_text.partition(":")
         name = f"{name}:{attribute}"
     if not name:
-        raise ConfigError(f"{where} is empty. Write a name, or name:key=value.")
+        raise ConfigError(f"{setting_name} is empty. Write a name, or name:key=value.")
     spec: Spec = {"name": name}
-    for part in _split_settings(rest) if rest else []:
+    for part in _split_settings(settings_text) if settings_text else []:
         key, equals, value = part.partition("=")
         if not equals:
             key = ""
             value = part
         if key.strip() in spec or not value.strip():
-            raise ConfigError(f"{where} is {text!r}: {part!r} is not understood. Write name:value,key=value.")
+            raise ConfigError(f"{setting_name} is {text!r}: {part!r} is not understood. Write name:value,key=value.")
         spec[key.strip().replace("-", "_")] = _strip_quotes(value.strip())
     return spec
 
 
-def parse_chain(text: Any, where: str) -> list[Spec]:
+def parse_chain(text: Any, setting_name: str) -> list[Spec]:
     """Return the specs of pre-screens and a screen joined by ``+``, or of a list of them.
 
     Pre-screens alone are followed by the average.
     """
     parts: list[Any] = text.split("+") if isinstance(text, str) else text if isinstance(text, list) else [text]
     if not parts:
-        raise ConfigError(f"{where} is an empty list. Leave it out, or name a component in it.")
-    specs = [parse(part, where) for part in parts]
-    last = specs[-1]["name"]
-    if last in BUILTIN["screen"] or last == "auto":  # Other names make every rank read all entry points.
+        raise ConfigError(f"{setting_name} is an empty list. Leave it out, or name a component in it.")
+    specs = [parse(part, setting_name) for part in parts]
+    last_name = specs[-1]["name"]
+    if last_name in BUILTIN["screen"] or last_name == "auto":  # Other names make every rank read all entry points.
         return specs
-    is_screen = last in names("screen") if look_up_alias("pre-screen", last) else last not in names("pre-screen")
+    is_screen = (
+        last_name in names("screen") if look_up_alias("pre-screen", last_name) else last_name not in names("pre-screen")
+    )
     return specs if is_screen else [*specs, {"name": "average"}]
 
 
@@ -137,9 +142,9 @@ def _get_field_types(component: Any) -> dict[str, Any]:
     return {field.name: hints[field.name] for field in dataclasses.fields(component)}
 
 
-def convert_setting(component: type, key: str, value: Any, where: str) -> Any:
-    """Convert a value to the type of a component's setting; ``where`` begins the message of a ConfigError."""
-    return _convert(value, _get_field_types(component)[key], where)
+def convert_setting(component: type, key: str, value: Any, setting_name: str) -> Any:
+    """Convert a value to the type of a component's setting; ``setting_name`` begins the message of a ConfigError."""
+    return _convert(value, _get_field_types(component)[key], setting_name)
 
 
 def make(kind: str, spec: Spec) -> Any:
@@ -168,15 +173,21 @@ def _make_nested(kind: str, spec: Spec, depth: int) -> Any:
         if field in values:
             raise ConfigError(f"{kind} {name!r} has {field!r} twice. Give it once.")
         if hints[field] in NESTED_KINDS:
-            inner = parse(_strip_brackets(value), f"{field} of {kind} {name!r}")
-            values[field] = _make_nested(NESTED_KINDS[hints[field]], inner, depth + 1)
+            inner_spec = parse(_strip_brackets(value), f"{field} of {kind} {name!r}")
+            values[field] = _make_nested(NESTED_KINDS[hints[field]], inner_spec, depth + 1)
         else:
             values[field] = _convert(value, hints[field], f"{kind} {name!r} has {field}={value!r}")
-    missing = [each.name for each in dataclasses.fields(component) if _is_required(each) and each.name not in values]
-    if missing:
-        example = getattr(component, "example", {}).get(missing[0]) if name in BUILTIN[kind] else None
-        such_as = "" if example is None else f", such as {missing[0]}={example}"
-        raise ConfigError(f"{kind} {name!r} needs {missing[0]!r}. Write {name}:{missing[0]}=VALUE{such_as}.")
+    missing_keys = [
+        declared_field.name
+        for declared_field in dataclasses.fields(component)
+        if _is_required(declared_field) and declared_field.name not in values
+    ]
+    if missing_keys:
+        example = getattr(component, "example", {}).get(missing_keys[0]) if name in BUILTIN[kind] else None
+        example_text = "" if example is None else f", such as {missing_keys[0]}={example}"
+        raise ConfigError(
+            f"{kind} {name!r} needs {missing_keys[0]!r}. Write {name}:{missing_keys[0]}=VALUE{example_text}."
+        )
     return component(**values)
 
 
@@ -196,8 +207,8 @@ def describe(kind: str, component: Any) -> Spec:
     """Return the full spec of a component: its name and every setting that is not None."""
     name = named(kind, f"{type(component).__module__}:{type(component).__qualname__}")
     fields = dataclasses.fields(component) if dataclasses.is_dataclass(component) else ()
-    given = {field.name: value for field in fields if (value := getattr(component, field.name)) is not None}
-    return {"name": name, **{key: _describe_value(value) for key, value in given.items()}}
+    values = {field.name: value for field in fields if (value := getattr(component, field.name)) is not None}
+    return {"name": name, **{key: _describe_value(value) for key, value in values.items()}}
 
 
 def _describe_value(value: Any) -> Any:
@@ -210,17 +221,17 @@ def make_screen(specs: list[Spec]) -> Screen:
     """Create the screen of the last spec, preceded by the pre-screens of the others."""
     pre_screens = tuple(make("pre-screen", spec) for spec in specs[:-1])
     screen: Screen = make("screen", specs[-1])
-    merging = next((spec["name"] for spec, part in zip(specs, pre_screens, strict=False) if part.merges), "")
-    if merging and screen.by_neighbour:
+    merging_name = next((spec["name"] for spec, part in zip(specs, pre_screens, strict=False) if part.merges), "")
+    if merging_name and screen.by_neighbour:
         raise CompatibilityError(
-            f"{merging!r} merges neighbours, and {specs[-1]['name']!r} judges each of them by itself. "
-            f"Leave {merging!r} out, or use the pre-screen 'nnm'."
+            f"{merging_name!r} merges neighbours, and {specs[-1]['name']!r} judges each of them by itself. "
+            f"Leave {merging_name!r} out, or use the pre-screen 'nnm'."
         )
     return Piped(pre_screens, screen) if pre_screens else screen
 
 
 def weighted(graph: Graph, weights: str) -> Topology:
-    """Combine a graph with the mixing weights of that name."""
+    """Return the topology that consists of a graph and the mixing weights named by ``weights``."""
     rule = find("weights", weights)
     if not is_place(weights):
         return Topology(graph, rule.on(graph))
@@ -245,11 +256,11 @@ def _split_settings(text: str) -> list[str]:
     """Split at the commas outside brackets and quotation marks."""
     parts = [""]
     depth = 0
-    quoted = False
+    is_quoted = False
     for character in text:
-        quoted ^= character == '"'
+        is_quoted ^= character == '"'
         depth += (character == "(") - (character == ")")
-        if character == "," and depth <= 0 and not quoted:
+        if character == "," and depth <= 0 and not is_quoted:
             parts.append("")
         else:
             parts[-1] += character
@@ -257,46 +268,46 @@ def _split_settings(text: str) -> list[str]:
 
 
 def _strip_quotes(value: str) -> str:
-    """Return a value without the quotation marks around it, as a path with a comma needs."""
+    """Return a value without the quotation marks around it, which a path with a comma needs."""
     return value[1:-1] if len(value) > 1 and value[0] == value[-1] == '"' and '"' not in value[1:-1] else value
 
 
 def _strip_brackets(value: Any) -> Any:
     """Return a spec without the brackets or quotation marks around it."""
-    enclosed = isinstance(value, str) and value[:1] + value[-1:] in ("()", '""', "''")
-    return value[1:-1] if enclosed else value
+    is_enclosed = isinstance(value, str) and value[:1] + value[-1:] in ("()", '""', "''")
+    return value[1:-1] if is_enclosed else value
 
 
 def _is_required(field: dataclasses.Field[Any]) -> bool:
     return field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
 
 
-def _unknown_setting(kind: str, name: str, got: str, hints: Mapping[str, Any]) -> ConfigError:
+def _unknown_setting(kind: str, name: str, key: str, hints: Mapping[str, Any]) -> ConfigError:
     if not hints:
-        return ConfigError(f"{kind} {name!r} has no settings, got {got!r}. Write {name} alone.")
-    return unknown(f"setting of {kind} {name!r}:", got, hints)
+        return ConfigError(f"{kind} {name!r} has no settings, got {key!r}. Write {name} alone.")
+    return unknown(f"setting of {kind} {name!r}:", key, hints)
 
 
-def _convert(value: Any, hint: Any, where: str) -> Any:
+def _convert(value: Any, hint: Any, setting_name: str) -> Any:
     """Convert a value to the type of its field. If that type allows strings too, a numeric string becomes a number."""
-    members = typing.get_args(hint) or (hint,)
-    if isinstance(value, str) and str in members and float in members:
+    allowed_types = typing.get_args(hint) or (hint,)
+    if isinstance(value, str) and str in allowed_types and float in allowed_types:
         try:
             value = float(value)
         except ValueError:
             return value
     try:
-        converted = msgspec.convert(value, hint, strict=False)
+        typed_value = msgspec.convert(value, hint, strict=False)
     except msgspec.ValidationError as error:
         reason = str(error).replace("`", "")
-        raise ConfigError(f"{where}. {reason[0].upper()}{reason[1:]}.") from None
-    if isinstance(converted, int) and abs(converted) > LARGEST:
-        raise ConfigError(f"{where}. It is at most {LARGEST:,}.")
+        raise ConfigError(f"{setting_name}. {reason[0].upper()}{reason[1:]}.") from None
+    if isinstance(typed_value, int) and abs(typed_value) > LARGEST:
+        raise ConfigError(f"{setting_name}. It is at most {LARGEST:,}.")
     if (
-        isinstance(converted, float)
-        and isfinite(converted)
-        and converted
-        and not 1 / EXTREME <= abs(converted) <= EXTREME
+        isinstance(typed_value, float)
+        and isfinite(typed_value)
+        and typed_value
+        and not 1 / EXTREME <= abs(typed_value) <= EXTREME
     ):
-        raise ConfigError(f"{where}. It is 0 or between {1 / EXTREME:g} and {EXTREME:g}.")
-    return converted
+        raise ConfigError(f"{setting_name}. It is 0 or between {1 / EXTREME:g} and {EXTREME:g}.")
+    return typed_value

@@ -1,11 +1,11 @@
-"""When a run ends: after a given number of rounds, or when its ranks find that a stopping criterion is met.
+"""Decide when a run ends: after a given number of rounds, or when its ranks find that a stopping criterion is met.
 
 Without a number of rounds, a run continues until convergence. If the ranks cannot detect that together, it gets a
 fixed number of rounds.
 
-With Byzantine ranks they cannot, because one that tells its neighbours different things could make some leave while
-others still need them. So the number is agreed before round 0, from the steps that the ranks need to converge alone,
-and no later message can change it.
+Ranks cannot detect convergence together if some are Byzantine, because an attacker that sends its neighbours different
+votes could make some leave while others still need them. So the number is agreed before round 0, from the steps that
+the ranks need to converge alone, and no later message can change it.
 """
 
 from __future__ import annotations
@@ -63,37 +63,40 @@ TRIAL = "settled=0.1%"
 FOLD_TRIAL = "steady=3%"
 """The criterion for the trials of cross-validation. Such a change of predictions is about 0.1% of a squared error."""
 ADMM_TRIAL = "steady=10%"
-"""The same for ADMM, whose last third of a few steps removes most of the remaining distance."""
+"""The criterion for ADMM in cross-validation. The last third of its few steps removes most of the remaining error."""
 TRIAL_ROUNDS = 2000
-"""The most rounds of a trial, in addition to ten times those before its first test for convergence."""
+"""The maximum number of rounds of a trial, in addition to ten times the rounds before its first convergence test."""
 TRIAL_BESIDE = 200
 """The rounds of a trial with Byzantine ranks."""
 FIXED = 300
-"""The fewest rounds of a run that cannot detect convergence."""
+"""The minimum number of rounds of a run that cannot detect convergence."""
 MOST = 10_000
 """The rounds after which a run ends if it does not converge."""
 ASKED = 64
-"""The most ranks that are asked how many rounds they need, because one process may compute that for all."""
+"""The maximum number of ranks that estimate the rounds they need, because one process may compute all estimates."""
 MOVING = 0.02
 """A larger relative change of the loss in the last third counts as not converged. It allows for mini-batch noise."""
 NOT_CONVERGED = "not converged"
-"""The words by which a study recognises such a line in the output of a job."""
+"""The phrase that all warnings about unconverged losses share."""
 _GAPS = 1e9
 
 
-def agreed_rounds(method: Method, ranks: int, gather: Callable[[range], Sequence[float]]) -> int:
-    """Choose the length of a run with Byzantine ranks. ``gather`` returns the ``needed`` steps of a sample of ranks.
+def agreed_rounds(method: Method, rank_count: int, gather_step_counts: Callable[[range], Sequence[float]]) -> int:
+    """Choose the number of rounds of a run with Byzantine ranks.
 
-    If fewer than half of the sample are Byzantine, the result is at least what one honest rank needs, and at most four
-    times what another needs. The steps of a rank alone say something about the method only with the default step size.
+    ``gather_step_counts`` returns the steps that each rank of a sample needs to converge alone. If fewer than half of
+    the sample are Byzantine, the result is at least the steps of one honest rank, and at most four times those of
+    another. The steps of a rank alone say something about the method only with the default step size.
     """
     if method.step_size is not None:
         return method.planned_rounds or FIXED
-    return int(min(MOST, max(FIXED, largest_typical(gather(range(0, ranks, ceil(ranks / ASKED)))))))
+    return int(
+        min(MOST, max(FIXED, largest_typical(gather_step_counts(range(0, rank_count, ceil(rank_count / ASKED))))))
+    )
 
 
 def needed(task: Task, config: Config) -> int:
-    """Return the steps in which a rank converges alone, or 0 if that is not meaningful, as with mini-batches."""
+    """Return the number of steps in which a task converges alone, or 0 if it is not smooth or uses mini-batches."""
     if not isinstance(task, Smooth) or task.batches > 1:
         return 0
     x = np.asarray(task.start(stream(config.seed, Purpose.START)), config.dtype)
@@ -115,20 +118,22 @@ def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]]) -> str:
 
 
 def find_trend(losses: Sequence[Sequence[float]]) -> int:
-    """Return -1 if ``losses``, as above, were still falling, 1 if they were rising, and 0 if they have converged.
+    """Return -1 if the losses were still falling, 1 if they were rising, and 0 if they have converged.
 
-    Targets with a large level make the first loss hundreds of times the last, and ``START`` of it would hide a slow
-    descent. So a loss counts as vanished only if its root is below that share of the first root. The change of each
-    rank is clipped, so that one among many cannot decide alone.
+    ``losses`` is as in ``describe_unconverged``. Targets with a large mean make the first loss hundreds of times the
+    last, so a floor of ``START`` times the first loss would hide a slow descent. A loss therefore counts as vanished
+    only if its square root is below ``START`` times that of the first loss. The change of each rank is clipped, so that
+    one among many cannot decide alone.
     """
     change = _average_change(losses, START**2, VOTE)
     return int(np.sign(change)) if abs(change) > MOVING else 0
 
 
 def measure_change(losses: Sequence[Sequence[float]]) -> float:
-    """Return the relative change of ``losses`` in the last third that runs and reports state: -0.75 for a quarter left.
+    """Return the relative change of the losses in the last third of a run, such as -0.75 if a quarter is left.
 
-    It comes from the geometric mean of the ranks' ratios, which are not clipped. Vanished losses count as constant.
+    Runs and reports state this number. It comes from the geometric mean of the ranks' ratios, which are not clipped.
+    Vanished losses count as constant.
     """
     with np.errstate(over="ignore"):
         return float(np.expm1(_average_change(losses, START**2, inf)))
@@ -142,12 +147,16 @@ def describe_change(change: float) -> str:
 
 
 def _average_change(losses: Sequence[Sequence[float]], floor: float, limit: float) -> float:
+    """Return the mean over ranks of the log ratio of the last two losses, each clipped to the magnitude ``limit``.
+
+    ``floor`` times a rank's first loss is added to both of its losses, so that a loss near 0 counts as constant.
+    """
     changes = [vote(curve[-1] + floor * curve[0], curve[-2] + floor * curve[0], limit) for curve in losses]
     return sum(changes) / len(changes) if changes else 0.0
 
 
 def unreliable(conditions: Conditions, config: Config) -> str:
-    """Name a setting by which a message may be missing or late, or return an empty string."""
+    """Return a phrase for the first setting that can make a message late or missing, or an empty string."""
     settings = {
         f"transport {config.transport!r}": config.asynchronous,
         "a time-varying graph": config.time_varying,
@@ -155,7 +164,7 @@ def unreliable(conditions: Conditions, config: Config) -> str:
         "a rank that joins later": conditions.joins or conditions.later,
         f"link {config.link!r}": conditions.unreliable,
     }
-    return next((name for name, present in settings.items() if present), "")
+    return next((name for name, is_present in settings.items() if is_present), "")
 
 
 def certifies(stop: str) -> bool:
@@ -165,18 +174,22 @@ def certifies(stop: str) -> bool:
 
 def parse_stop(text: str) -> Goal:
     """Parse a stopping criterion such as ``gap=1e-6`` or ``settled=0.1%``. Raises ConfigError for other text."""
-    figure, _, value = (part.strip() for part in text.partition("="))
+    criterion, _, value = (part.strip() for part in text.partition("="))
     try:
         limit = float(value.removesuffix("%")) / (100 if value.endswith("%") else 1)
     except ValueError:
         limit = nan
-    most = {GAP: _GAPS, SETTLED: 1.0, STEADY: 1.0, SCORES: 1.0}.get(figure, 1e9)
-    if not figure.isidentifier() or not (isfinite(limit) and 0 < limit <= most) or (figure == STALLED and limit % 1):
+    max_limit = {GAP: _GAPS, SETTLED: 1.0, STEADY: 1.0, SCORES: 1.0}.get(criterion, 1e9)
+    if (
+        not criterion.isidentifier()
+        or not (isfinite(limit) and 0 < limit <= max_limit)
+        or (criterion == STALLED and limit % 1)
+    ):
         raise ConfigError(
             f"stop is {text!r}. Write settled=0.1%, the largest change of a loss in a third of the run; steady=0.5%, "
             f"that of predictions; stalled=50, rounds in which the mean loss does not fall; gap=1e-6, how far the "
             f"objective may be above its minimum; or a metric, as held_out_error=0.1."
         )
-    if figure in (STEADY, SCORES):
-        return Goal(SETTLED, limit, predictions=True, scores=figure == SCORES)
-    return Goal(figure, limit)
+    if criterion in (STEADY, SCORES):
+        return Goal(SETTLED, limit, predictions=True, scores=criterion == SCORES)
+    return Goal(criterion, limit)

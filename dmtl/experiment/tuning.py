@@ -28,11 +28,14 @@ RIDGES = (100.0, 10.0, 1.0, 0.1)
 """Values of l2 relative to the default."""
 STRONGER = {"strength": (100.0, 30.0), "l2": (1e5, 1e4, 1e3)}
 WEAKER = {"strength": (0.003, 0.001), "l2": (0.01, 0.001)}
-"""The extensions of these two grids, which are tried while the best value is at an end."""
+"""The extensions of the grids of strength and l2, which are tried while the best value is at an end."""
 
 
 class _FineGrid(NamedTuple):
-    """The factors 'base ** power' of cross-validation. Every second one can be tried, at first from start to end."""
+    """A grid of factors ``base ** power`` for cross-validation, with the powers from ``strongest`` to ``weakest``.
+
+    Only every second factor is tried, beginning with the powers from ``start`` to ``end``.
+    """
 
     base: float
     strongest: int
@@ -57,11 +60,11 @@ _STRENGTH = "strength"
 
 
 class Candidates(NamedTuple):
-    """The search path of each hyperparameter, and how each value on it changes the method and the task."""
+    """The search path of each hyperparameter, and the functions that apply its values to the method and the task."""
 
     paths: tuple[wrappers.Path, ...]
     changes: tuple[tuple[Callable[[Method, TaskSettings], tuple[Method, TaskSettings]], ...], ...]
-    """A function for each path and value."""
+    """For each path and each of its values, a function that returns the method and the task with that value."""
 
     def at(self, indices: Sequence[int], method: Method, task: TaskSettings) -> tuple[Method, TaskSettings]:
         """Return the method and the task with the values at these indices."""
@@ -71,16 +74,20 @@ class Candidates(NamedTuple):
 
 
 def candidates(
-    text: str, method: Method, task: TaskSettings, open_ends: bool = False, fine: bool = False
+    text: str, method: Method, task: TaskSettings, has_open_ends: bool = False, is_fine: bool = False
 ) -> Candidates:
     """Parse the value of ``--tune``: ``auto``, ``l2`` or ``KEY=V1:V2``, or several of these joined by commas.
 
-    ``auto`` tunes the strength of the method's penalties, if it has any, and then the task's ridge. With ``open_ends``
-    these two grids are extended while the best value is at an end. A grid that the user gives is never extended.
-    ``fine`` asks for the grids of cross-validation, which can tell closer values apart.
+    ``auto`` tunes the strength of the method's penalties, if it has any, and then the task's ridge. With
+    ``has_open_ends`` these two grids are extended while the best value is at an end. A grid that the user gives is
+    never extended. ``is_fine`` asks for the grids of cross-validation, which can tell closer values apart.
     """
     if text == AUTO:
-        names = [name for name, able in ((_STRENGTH, bool(_strengths(method))), (_RIDGE, _has_ridge(task))) if able]
+        names = [
+            name
+            for name, is_tunable in ((_STRENGTH, bool(_strengths(method))), (_RIDGE, _has_ridge(task)))
+            if is_tunable
+        ]
         if not names:
             raise ConfigError(
                 "--tune: neither the method has a strength nor the task an l2 that is a number. Leave it out, or name "
@@ -88,8 +95,8 @@ def candidates(
             )
     else:
         names = [part.strip() for part in text.split(",")]
-    parsed = [_parse_path(name, method, task, open_ends, fine) for name in names]
-    return Candidates(tuple(path for path, _ in parsed), tuple(changes for _, changes in parsed))
+    parsed_paths = [_parse_path(name, method, task, has_open_ends, is_fine) for name in names]
+    return Candidates(tuple(path for path, _ in parsed_paths), tuple(changes for _, changes in parsed_paths))
 
 
 def swept(method: Voted, text: str, task: Task) -> Voted:
@@ -97,10 +104,10 @@ def swept(method: Voted, text: str, task: Task) -> Voted:
 
     Values that the user gives may be far apart or change the solver, so each of them is trained until convergence.
     """
-    follows = not method.rounds and method.inner._count_trial_rounds(task, True) > 0
+    can_warm_start = not method.rounds and method.inner._count_trial_rounds(task, True) > 0
     if (
         method.folds > 1
-        or not follows
+        or not can_warm_start
         or "=" in text
         or method.trial
         or method.shape[1] < 2
@@ -113,27 +120,34 @@ def swept(method: Voted, text: str, task: Task) -> Voted:
 
 
 def _parse_path(
-    text: str, method: Method, task: TaskSettings, open_ends: bool, fine: bool
+    text: str, method: Method, task: TaskSettings, has_open_ends: bool, is_fine: bool
 ) -> tuple[wrappers.Path, tuple[Any, ...]]:
     """Return the search path of one hyperparameter, and a function for each value that applies it."""
     key, has_values, values = text.partition("=")
-    before, after = (ends.get(key, ()) if open_ends and not has_values else () for ends in (STRONGER, WEAKER))
+    stronger_factors, weaker_factors = (
+        ends.get(key, ()) if has_open_ends and not has_values else () for ends in (STRONGER, WEAKER)
+    )
     if not has_values and key == _STRENGTH and _strengths(method):
         fine_grid = _FINE_NORMS if is_relative(method) or isinstance(method, Scaled) else _FINE_SQUARES
-        factors = fine_grid.factors if fine else [*before, *FACTORS, *after]
+        factors = fine_grid.factors if is_fine else [*stronger_factors, *FACTORS, *weaker_factors]
         changes = tuple(lambda m, t, by=factor: (_scale_strengths(m, by), t) for factor in factors)
         labels = tuple(_describe_strengths(_scale_strengths(method, factor)) for factor in factors)
-        if fine:
+        if is_fine:
             return fine_grid.make_path(labels), changes
-        return wrappers.Path(labels, factors.index(1.0), len(before), len(after), close=True), changes
+        return wrappers.Path(
+            labels, factors.index(1.0), len(stronger_factors), len(weaker_factors), close=True
+        ), changes
     owner: Any = method if _has_field(method, key) else task
     if not _has_field(owner, key):
         raise unknown("setting for --tune", key, [field.name for field in (*_fields(method), *_fields(task))])
     if has_values:
         grid = [_parse_number(owner, key, value) for value in values.split(":")]
     elif key == _RIDGE:
-        usual = getattr(task, _RIDGE) if _has_ridge(task) else 0.0
-        grid = [factor * (usual or 1e-3) for factor in (_FINE_RIDGES.factors if fine else (*before, *RIDGES, *after))]
+        default_ridge = getattr(task, _RIDGE) if _has_ridge(task) else 0.0
+        grid = [
+            factor * (default_ridge or 1e-3)
+            for factor in (_FINE_RIDGES.factors if is_fine else (*stronger_factors, *RIDGES, *weaker_factors))
+        ]
     else:
         raise ConfigError(f"--tune {key}: which values? Write --tune {key}=0.01:0.1:1.")
     for value in grid:
@@ -143,10 +157,12 @@ def _parse_path(
     else:
         changes = tuple(lambda m, t, v=value: (m, replace(t, **{key: v})) for value in grid)
     labels = tuple(_describe_value(key, value) for value in grid)
-    if fine and not has_values:
+    if is_fine and not has_values:
         return _FINE_RIDGES.make_path(labels)._replace(fades=True), changes
-    middle = len(before) + (len(grid) - len(before) - len(after)) // 2
-    return wrappers.Path(labels, middle, len(before), len(after), counts=isinstance(grid[0], int)), changes
+    middle_index = len(stronger_factors) + (len(grid) - len(stronger_factors) - len(weaker_factors)) // 2
+    return wrappers.Path(
+        labels, middle_index, len(stronger_factors), len(weaker_factors), counts=isinstance(grid[0], int)
+    ), changes
 
 
 def _has_ridge(task: TaskSettings) -> bool:

@@ -76,16 +76,16 @@ def as_component(kind: str, cls: Any, path: str) -> Any:
         return cls
     if not isinstance(cls, type):
         raise ConfigError(f"the {kind} {path!r} is no class. Name a class.")
-    takes_data = kind == "task" and not hasattr(cls, "build")
-    if takes_data and (missing := [name for name in ("loss", "grad", "evaluate") if not hasattr(cls, name)]):
+    is_plain_task = kind == "task" and not hasattr(cls, "build")
+    if is_plain_task and (missing_methods := [name for name in ("loss", "grad", "evaluate") if not hasattr(cls, name)]):
         raise ConfigError(
-            f"the task {path!r} lacks 'build' or {', '.join(map(repr, missing))}. {_refer_to(TaskSettings)}"
+            f"the task {path!r} lacks 'build' or {', '.join(map(repr, missing_methods))}. {_refer_to(TaskSettings)}"
         )
     try:
-        typing.get_type_hints(getattr(cls, "__init__") if takes_data else cls)  # noqa: B009
+        typing.get_type_hints(getattr(cls, "__init__") if is_plain_task else cls)  # noqa: B009
     except Exception as error:  # An annotation may be any expression.
         raise ConfigError(f"the {kind} {path!r} has settings whose types cannot be read: {error}.") from error
-    if takes_data:
+    if is_plain_task:
         return _make_settings_class(cls, path)
     if not dataclasses.is_dataclass(cls):
         raise ConfigError(f"the {kind} {path!r} is no dataclass. Write @dataclass(frozen=True) above the class.")
@@ -95,48 +95,54 @@ def as_component(kind: str, cls: Any, path: str) -> Any:
     cls = adopted_class(kind, cls)
     if not any(base in cls.__mro__ for base in BASES[kind]):
         cls = _add_base(cls, BASES[kind][0])
-    if missing := sorted(getattr(cls, "__abstractmethods__", ())):
-        raise ConfigError(f"the {kind} {path!r} lacks {', '.join(map(repr, missing))}. {_refer_to(BASES[kind][0])}")
+    if missing_methods := sorted(getattr(cls, "__abstractmethods__", ())):
+        raise ConfigError(
+            f"the {kind} {path!r} lacks {', '.join(map(repr, missing_methods))}. {_refer_to(BASES[kind][0])}"
+        )
     return cls
 
 
 def _refer_to(base: type[Any]) -> str:
+    """Return the sentence that refers the user to the documentation of a base class."""
     public_module = base.__module__.partition("._")[0]
     return f"{public_module}.{base.__name__} says what each method does."
 
 
 @cache
-def _add_base(plain: type[Any], base: type[Any]) -> type[Any]:
+def _add_base(plain_class: type[Any], base: type[Any]) -> type[Any]:
     """Return a plain dataclass as a subclass of ``base``.
 
     The result is cached, because instances of two different dataclasses are never equal. The annotations are repeated
     so that ``Component`` sees the settings, and refuses one that would hide a method.
     """
-    identity = {name: getattr(plain, name) for name in ("__module__", "__qualname__", "__doc__")}
-    settings = {field.name: field.type for field in dataclasses.fields(plain)}
-    return type(plain.__name__, (plain, base), {**identity, "__annotations__": settings})
+    attributes = {name: getattr(plain_class, name) for name in ("__module__", "__qualname__", "__doc__")}
+    settings = {field.name: field.type for field in dataclasses.fields(plain_class)}
+    return type(plain_class.__name__, (plain_class, base), {**attributes, "__annotations__": settings})
 
 
 @cache
-def _make_settings_class(task: type[Any], path: str) -> type[Any]:
+def _make_settings_class(task_class: type[Any], path: str) -> type[Any]:
     """Create the class of settings for a task whose constructor takes a rank's data."""
-    if dataclasses.is_dataclass(task):
+    if dataclasses.is_dataclass(task_class):
         raise ConfigError(
             f"the task {path!r} lacks 'build'. A dataclass of settings has build(data), which binds them."
         )
-    _data, *rest = inspect.signature(task).parameters.values()
-    hints = typing.get_type_hints(getattr(task, "__init__"))  # noqa: B009
-    fields = [_make_field(parameter, hints, path) for parameter in rest]
+    _data, *parameters = inspect.signature(task_class).parameters.values()
+    hints = typing.get_type_hints(getattr(task_class, "__init__"))  # noqa: B009
+    fields = [_make_field(parameter, hints, path) for parameter in parameters]
 
     from dmtl.legacy.tasks import adopted_task
 
     def build(self: Any, data: Any) -> Any:
-        return adopted_task(task(data, **{field: getattr(self, field) for field, _, _ in fields}))
+        return adopted_task(task_class(data, **{field: getattr(self, field) for field, _, _ in fields}))
 
-    namespace = {"build": build, "__doc__": task.__doc__, "__qualname__": task.__qualname__}
-    cls = dataclasses.make_dataclass(task.__name__, fields, bases=(TaskSettings,), namespace=namespace, frozen=True)
-    # A run names its task and finds its source by the module. From Python 3.12 on, one in the namespace is replaced.
-    cls.__module__ = task.__module__
+    namespace = {"build": build, "__doc__": task_class.__doc__, "__qualname__": task_class.__qualname__}
+    cls = dataclasses.make_dataclass(
+        task_class.__name__, fields, bases=(TaskSettings,), namespace=namespace, frozen=True
+    )
+    # A run names its task and finds its source by the module. From Python 3.12 on, ``make_dataclass`` overwrites a
+    # module given in the namespace.
+    cls.__module__ = task_class.__module__
     return cls
 
 

@@ -22,7 +22,7 @@ _MEDIAN_PULL = "dmtl.algorithms._median_pull.method:MedianPull"
 def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
     """Apply the wrappers that the configuration asks for, from the inside out: private layers, stream, stop."""
     if trains_private_layers(method) and (method.hold_out or config.private):
-        from dmtl.algorithms._median_pull.validated_pull import ValidatedPull  # Only networks need that package.
+        from dmtl.algorithms._median_pull.validated_pull import ValidatedPull  # Only neural networks need that package.
 
         method = ValidatedPull(method, private_layers(config) if config.private else ())
     elif config.private:
