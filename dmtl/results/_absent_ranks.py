@@ -1,4 +1,4 @@
-"""The ranks of which a run folder has no current events, because each host may write to a disk of its own."""
+"""Finds the ranks that have no current events in a run folder, as happens if each host writes to its own disk."""
 
 from __future__ import annotations
 
@@ -13,20 +13,21 @@ __all__ = ["COPY_ADVICE", "describe_absent_ranks", "find_absent_ranks"]
 
 
 def find_absent_ranks(folder: Path, logs: Mapping[int, Log] | None = None) -> list[int]:
-    """Return the ranks without events of the run's latest start here. The ``logs`` are read unless they are given.
+    """Return the ranks that have no events of the run's latest start in this folder.
 
-    A copy of another host's files is outdated once the job has resumed. Ranks that may join at any time do not count.
+    The ``logs`` are read from the folder unless they are given. A copy of another host's files is outdated once the job
+    has resumed. Ranks that may join at any time are never reported as absent.
     """
-    from dmtl.network.conditions import ANY_TIME  # Most predictions need not load it.
+    from dmtl.network.conditions import ANY_TIME  # Most predictions do not need this import.
 
     config = read_config(folder)
     if not config:
         return []
     logs = list_ranks(folder) if logs is None else logs
-    starting = run_size(config, logs) - str(config.get("join", "")).count(ANY_TIME)
-    return [rank for rank in range(starting) if rank not in logs]
+    initial_ranks = run_size(config, logs) - str(config.get("join", "")).count(ANY_TIME)
+    return [rank for rank in range(initial_ranks) if rank not in logs]
 
 
 def describe_absent_ranks(ranks: Sequence[int]) -> str:
-    """Return a clause that names these ranks."""
+    """Return a clause which says that the folder has no current files of these ranks."""
     return f"this folder has no current files of {'rank' if len(ranks) == 1 else 'ranks'} {list_some(ranks, 4)}"

@@ -1,4 +1,4 @@
-"""What a user may try if a run has lost to learning alone, or is likely to."""
+"""Advice for a run whose error is, or is likely to be, higher than that of each task learning alone."""
 
 from __future__ import annotations
 
@@ -26,11 +26,14 @@ _ONE_MODEL = next(family.members for family in FAMILIES["algorithm"] if family.n
 
 
 def advise_on_loss(config: Mapping[str, Any], is_attacked: bool, is_screened: bool, is_directed: bool = False) -> str:
-    """Return the likely reason and the options that may help, given the stored settings; empty if none are known."""
+    """Return the likely reason why a run is worse than learning alone, and the options that may help.
+
+    ``config`` holds the stored settings of the run. The result is empty if no remedy is known.
+    """
     if config.get("algorithm", {}).get("name") in ("mixed-model", "empirical-bayes"):
         return ""
-    lacks_screen = is_attacked and not is_screened
-    advice = advise_on_strength(config, lacks_screen) or _advise_on_method(config, is_attacked, is_screened)
+    is_undefended = is_attacked and not is_screened
+    advice = advise_on_strength(config, is_undefended) or _advise_on_method(config, is_attacked, is_screened)
     if is_directed or not _suits_empirical_bayes(config):
         return advice
     if "--algorithm auto" not in advice:
@@ -39,7 +42,7 @@ def advise_on_loss(config: Mapping[str, Any], is_attacked: bool, is_screened: bo
 
 
 def advise_on_strength(config: Mapping[str, Any], lacks_screen: bool = False) -> str:
-    """Return the advice for a run of ``laplacian`` that could have chosen its own strength, or an empty string."""
+    """Return the advice to let ``laplacian`` learn its strength, or an empty string if that does not apply."""
     algorithm = config.get("algorithm", {})
     if algorithm.get("name") != "laplacian" or algorithm.get("strength") == "auto" or not _can_learn_strength(config):
         return ""
@@ -48,13 +51,13 @@ def advise_on_strength(config: Mapping[str, Any], lacks_screen: bool = False) ->
 
 
 def advise_on_network(config: Mapping[str, Any]) -> str:
-    """Return the way out of a bad result of a neural network, or an empty string for any other run.
+    """Return the advice to try ``auto`` after a bad result of a neural network, or an empty string for other runs.
 
     ``auto`` learns a model for each task, so it is not advised where all ranks are scored on a common test set.
     """
-    is_network = (config.get("task") or {}).get("name") in NETWORK_LOSSES
-    is_tried = config.get("algorithm", {}).get("name") == "median-pull" or learns_alone(config)
-    if not is_network or is_tried or config.get("test_set") == "common" or config.get("stream"):
+    is_neural_network = (config.get("task") or {}).get("name") in NETWORK_LOSSES
+    is_already_tried = config.get("algorithm", {}).get("name") == "median-pull" or learns_alone(config)
+    if not is_neural_network or is_already_tried or config.get("test_set") == "common" or config.get("stream"):
         return ""
     return "For a neural network, try --algorithm auto, which keeps a model for each task and withstands steady pulls."
 
@@ -86,27 +89,29 @@ def _suits_empirical_bayes(config: Mapping[str, Any]) -> bool:
 
 
 def _advise_on_method(config: Mapping[str, Any], is_attacked: bool, is_screened: bool) -> str:
+    """Return the advice on another method, a screen or personalising, which may be empty."""
     algorithm = config.get("algorithm", {})
     method = algorithm.get("name")
     planning = _read_planning(config)
-    can_add_last_step = planning.can_personalise and not config.get("personalise")
-    advises_last_step = can_add_last_step and not certifies(config.get("stop", ""))
+    can_add_personalising = planning.can_personalise and not config.get("personalise")
+    should_personalise = can_add_personalising and not certifies(config.get("stop", ""))
     if is_attacked and not is_screened and method != "local":
         if method in DEFENDED_RELATIVES:
             return f"Try --algorithm {DEFENDED_RELATIVES[method]} --screen auto."
-        # A screened variant needs what the last step needs, and a run that could not have the variant got that step.
-        lacks_variant = is_variant({"name": method, "screened": True}) and not can_add_last_step
-        is_futile = lacks_variant or planning.auto_defence
-        return "Try --algorithm laplacian --screen auto." if is_futile else "Try --screen auto."
+        # A screened variant has the same requirements as personalising. A run that could not use the variant has
+        # already been personalised instead.
+        lacks_variant = is_variant({"name": method, "screened": True}) and not can_add_personalising
+        is_screen_futile = lacks_variant or planning.auto_defence
+        return "Try --algorithm laplacian --screen auto." if is_screen_futile else "Try --screen auto."
     reason = f"{_describe_common_model(method, config.get('data', {}))}. " if method in _ONE_MODEL else ""
-    if is_attacked and advises_last_step:
+    if is_attacked and should_personalise:
         return f"{reason}Try --personalise."
-    if is_attacked:  # Most attacks have no way to act on 'auto', so that it would not answer the user's question.
+    if is_attacked:  # Most attacks cannot affect 'auto', so a run of it would not test the user's attack.
         setting = ":strength=auto" * _can_learn_strength(config)
         return f"{reason}Try --algorithm laplacian{setting}." if reason else ""
-    is_tried = algorithm.get("threshold") == 0 if method == "dsml" else config.get("tune")
-    remedy = f"{_REMEDIES[method]}, or " if method in _REMEDIES and not is_tried else ""
-    option = " or --personalise" if advises_last_step else ""
+    is_remedy_tried = algorithm.get("threshold") == 0 if method == "dsml" else config.get("tune")
+    remedy = f"{_REMEDIES[method]}, or " if method in _REMEDIES and not is_remedy_tried else ""
+    option = " or --personalise" if should_personalise else ""
     return f"{reason}Try {remedy}--algorithm auto{option}."
 
 

@@ -1,7 +1,7 @@
-"""The last lines of a run, on the command line and in Python: its figures and what happened.
+"""The closing lines of a run, on the command line and in Python: its errors and its notable events.
 
-The lines have a fixed order. Each is printed whole, unless it has nothing to say.
-Scripts read the lines "mean test ..." and "learning alone: ...", so no other line may contain these words.
+The lines have a fixed order. Each is printed in full, and empty ones are left out. Scripts parse the lines "mean test
+..." and "learning alone: ...", so no other line may contain these words.
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ __all__ = ["list_closing_lines"]
 
 
 def list_closing_lines(folder: Path, ending: Ending, defence: Defence | None) -> list[str]:
-    """Return the last lines of the run in a folder, not yet folded."""
+    """Return the closing lines of the run in a folder, not yet wrapped to the width of the terminal."""
     isolation = defence.isolation if defence else ""
     if not defence and ending.may_be_isolated:
         isolation = find_isolated(folder)
     warning = ending.risen or ending.unconverged
-    way_out = advise_on_network(read_settings(folder)) if _may_be_ruined(defence) else ""
+    neural_network_advice = advise_on_network(read_settings(folder)) if _may_be_ruined(defence) else ""
     texts = [
         *ending.list_figures(),
         *(_describe_defence(defence) if defence else ()),
         ending.following or isolation,
         f"warning: {warning}" if warning else "",
         ending.advice,
-        "" if way_out in ending.advice else way_out,
+        "" if neural_network_advice in ending.advice else neural_network_advice,
     ]
     return [text for text in texts if text]
 
 
 def _may_be_ruined(defence: Defence | None) -> bool:
-    """Return whether an attack has done harm, or is not bounded and was not measured."""
+    """Return whether an attack has done harm, or has neither a bound on its influence nor a measured harm."""
     if defence is None:
         return False
     is_unbounded = defence.verdict in ("not bounded", "undefended")
@@ -48,28 +48,34 @@ def _may_be_ruined(defence: Defence | None) -> bool:
 
 
 def _describe_defence(defence: Defence) -> Iterator[str]:
-    influences = {one.rank: one.influence.as_reported() for one in defence.ranks if one.influence}
-    worst = None if defence.worst_rank is None else influences[defence.worst_rank]
-    labels = {one.rank: one.task for one in defence.ranks}
-    if worst:
-        mean = average_influences(influences.values())
-        own = f"mean training loss: {number(mean.error)}; " if mean.metric == "loss" else ""
-        yield f"{own}with the attackers silent: {number(mean.silent_error)}"
-    if attackers := [one.rank for one in defence.ranks if one.byzantine]:
+    """Yield the closing lines on an attack: the attackers, the outcome, the largest harm and the guarantee."""
+    influences = {entry.rank: entry.influence.as_reported() for entry in defence.ranks if entry.influence}
+    worst_influence = None if defence.worst_rank is None else influences[defence.worst_rank]
+    labels = {entry.rank: entry.task for entry in defence.ranks}
+    if worst_influence:
+        mean_influence = average_influences(influences.values())
+        training_loss_text = (
+            f"mean training loss: {number(mean_influence.error)}; " if mean_influence.metric == "loss" else ""
+        )
+        yield f"{training_loss_text}with the attackers silent: {number(mean_influence.silent_error)}"
+    if attackers := [entry.rank for entry in defence.ranks if entry.byzantine]:
         yield f"attacked by {name_tasks(attackers, labels)}"
     yield defence.outcome
-    if defence.worst_rank is not None and worst and worst.rise > 0 and defence.verdict != "stopped":
+    if defence.worst_rank is not None and worst_influence and worst_influence.rise > 0 and defence.verdict != "stopped":
         site = name_tasks([defence.worst_rank], labels)
-        yield f"largest rise: {site}, from {number(worst.silent_error)} to {number(worst.error)}"
+        yield f"largest rise: {site}, from {number(worst_influence.silent_error)} to {number(worst_influence.error)}"
     if defence.guarantee:
         yield _describe_shares(defence)
         yield defence.guarantee
 
 
 def _describe_shares(defence: Defence) -> str:
+    """Return a line with the mean shares of the honest and of the Byzantine messages that were used."""
     shares = []
     for kind, is_byzantine in (("honest", False), ("Byzantine", True)):
-        if weights := [one.weight for one in defence.ranks if one.byzantine == is_byzantine and one.weight is not None]:
+        if weights := [
+            entry.weight for entry in defence.ranks if entry.byzantine == is_byzantine and entry.weight is not None
+        ]:
             percent = 100 * fmean(weights)
             shares.append(f"{kind} under 1 %" if 0 < percent < 1 else f"{kind} {percent:.0f} %")
     return f"messages used: {', '.join(shares)}" if shares else ""

@@ -1,7 +1,8 @@
-"""Reads from a run which weight each rank got from the honest ones, why, and what became of the attack.
+"""Reads from a run the weight that the honest ranks gave each rank, the reason, and the outcome of the attack.
 
-The weights are the ``trust`` that a method or its screen reports. ``_verdict`` judges by them, by the influence on each
-honest rank, which ``runtime._silent_twin`` measures, and by the weakness that the plan knows of.
+The weights are the ``trust`` values that a method or its screen reports. The module ``_verdict`` judges the attack by
+these weights, by any weakness of the defence that the plan records, and by the influence on each honest rank, which
+``runtime._silent_twin`` measures.
 """
 
 from __future__ import annotations
@@ -51,11 +52,11 @@ __all__ = [
 ]
 
 _SUMMARY_METHOD = "mixed-model"
-"""Only its last fit counts for the weights, and not its messages."""
+"""The method whose weights come from its last fit, and not from the messages of all rounds."""
 _MOST = 0.9
-"""The share of full weight, or of a typical honest rank's, from which on a weight needs no explanation."""
+"""A weight needs no explanation if it reaches this share of the full weight, or of a typical honest rank's weight."""
 _ENOUGH_ROUNDS = 5
-"""Fewer logged rounds do not show that a rank has learnt alone, unless they are all rounds."""
+"""The number of logged rounds that is needed to conclude that a rank has learnt alone, unless every round is logged."""
 _REASONS = {
     "invalid": "its messages were not finite, or too large",
     "far": "its messages were far from the others",
@@ -66,7 +67,7 @@ _REASONS = {
 
 
 class Event(msgspec.Struct):
-    """The few fields that are needed of any event, which are quick to decode."""
+    """The few fields of a logged event that this module needs; decoding only these is fast."""
 
     event: str
     label: str = ""
@@ -83,29 +84,31 @@ class Event(msgspec.Struct):
 
 
 class _Tally(NamedTuple):
+    """The weights that the messages of one rank were given, and the reason for each weight."""
+
     weights: list[float]
     reasons: list[str]
 
 
 class _Logs(NamedTuple):
-    """What the events in a folder say, by rank."""
+    """A digest of the events of a run, by rank."""
 
     starts: dict[int, Event]
     tallies: dict[int, _Tally]
-    """How the honest ranks have judged the messages of each rank."""
+    """For each rank, the weights that the honest ranks gave its messages, with the reasons."""
     ends: dict[int, Event]
     is_evaluated: bool
     """Whether an honest rank has logged a round."""
     is_screen_unasked: bool
-    """Whether the method has called its screen on no rank."""
+    """Whether the method never used its screen on any rank."""
     used: dict[int, set[int]]
-    """The neighbours of which each honest rank has used anything, if it has logged enough to tell."""
+    """For each honest rank that has logged enough rounds, the neighbours whose messages it has used."""
     absent: Sequence[int] = ()
     """The ranks whose events are missing or outdated."""
 
 
 class MessageUse(NamedTuple):
-    """What the logged rounds of a run show of the messages that honest ranks have used."""
+    """A summary of the honest ranks' use of messages in the logged rounds of a run."""
 
     isolated: int
     """The number of honest ranks that have used no honest message."""
@@ -120,7 +123,9 @@ def read_screen(config: Mapping[str, Any], start: Mapping[str, Any]) -> str:
 
 
 def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | None:
-    """Return the defence of a run; None if it has no Byzantine rank. A verdict needs the files of all ranks.
+    """Return the outcome of the attack on a run, or None if it has no Byzantine rank.
+
+    A verdict needs the files of all ranks.
 
     The ``summary`` of a mixed model has the reasons for its weights, and is read unless it is given.
     """
@@ -137,18 +142,21 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
     if not logs.is_evaluated:
         sentence = "the fate of the attack is unknown: no honest rank has logged a round here (a loop needs peer.log)"
         return Defence(screen, "unknown", sentence, (), outcome=sentence)
-    dead = {rank for rank in logs.starts.keys() - logs.ends.keys() if logs.ends and has_died(folder, rank)}
+    dead_ranks = {rank for rank in logs.starts.keys() - logs.ends.keys() if logs.ends and has_died(folder, rank)}
     if summary is None and method == _SUMMARY_METHOD:
-        from dmtl.results._model.summarise import summarise  # Other methods need not load it.
+        from dmtl.results._model.summarise import summarise  # Other methods do not need this import.
 
-        with suppress(ResultsError):  # The run is unfinished, and its reader says so.
+        with suppress(ResultsError):  # The run is unfinished, which the reader of the run reports.
             models = read_models(folder)
             summary = summarise(models, read_fit_record(folder, models))
-    return _assess(config["byzantine"], method, screen, logs, summary, dead)
+    return _assess(config["byzantine"], method, screen, logs, summary, dead_ranks)
 
 
 def _withhold_verdict(screen: str, logs: _Logs) -> Defence:
-    """Return the defence for a part of a run. It has no weights, because these are means over all receivers."""
+    """Return a defence with the verdict 'unknown', for a folder that lacks the files of some ranks.
+
+    The result has no weights, because a weight is a mean over all receivers.
+    """
     outcome = f"the harm of the attack is unknown: {describe_absent_ranks(logs.absent)}; for a verdict, {COPY_ADVICE}"
     weakness = next((start.weakness for start in logs.starts.values() if start.weakness and not start.powerless), "")
     guarantee = f"its influence was not bounded: {visible(weakness)}" if weakness else ""
@@ -158,17 +166,17 @@ def _withhold_verdict(screen: str, logs: _Logs) -> Defence:
 
 
 def find_isolated(folder: Path) -> str:
-    """Return a clause on the ranks of a run that have used no honest message; empty if there are none."""
+    """Return a clause on the ranks of a run that have used no honest message, or an empty string if there are none."""
     return _describe_isolation(_read_logs(folder, read_settings(folder)))
 
 
 def read_message_use(folder: Path) -> MessageUse:
-    """Return the use of messages in a run that has a folder."""
+    """Return a summary of the honest ranks' use of messages, from the events in a run folder."""
     return _summarise_use(_read_logs(folder, read_settings(folder)))
 
 
 def tally_message_use(plan: Plan, rounds: Mapping[int, Sequence[Mapping[str, Any]]]) -> MessageUse:
-    """Return the use of messages in a run without files; ``rounds`` are those of a TrustLog."""
+    """Return a summary of the use of messages in a run without files, from the ``rounds`` of a ``TrustLog``."""
     events = list_events(plan, rounds, {}, ())
     return _summarise_use(_tally_events(events.items(), plan.config.algorithm["name"], not plan.config.time_varying))
 
@@ -176,16 +184,16 @@ def tally_message_use(plan: Plan, rounds: Mapping[int, Sequence[Mapping[str, Any
 def _summarise_use(logs: _Logs) -> MessageUse:
     attackers = {rank for rank, start in logs.starts.items() if start.byzantine}
     targets = {rank for rank, start in logs.starts.items() if attackers.intersection(start.sources)} - attackers
-    is_heard = any(reason != "invalid" for rank in attackers for reason in logs.tallies[rank].reasons)
-    is_unheard = bool(attackers and logs.used) and targets <= logs.used.keys() and not is_heard
-    return MessageUse(sum(used <= attackers for used in logs.used.values()), is_unheard)
+    is_attack_received = any(reason != "invalid" for rank in attackers for reason in logs.tallies[rank].reasons)
+    is_attack_unheard = bool(attackers and logs.used) and targets <= logs.used.keys() and not is_attack_received
+    return MessageUse(sum(used_sources <= attackers for used_sources in logs.used.values()), is_attack_unheard)
 
 
 def _read_logs(folder: Path, config: Mapping[str, Any]) -> _Logs:
-    files = append_continuations(folder, list_ranks(folder))
-    events = ((rank, list(_decode(log.lines))) for rank, log in files.items())
+    rank_logs = append_continuations(folder, list_ranks(folder))
+    events = ((rank, list(_decode(log.lines))) for rank, log in rank_logs.items())
     logs = _tally_events(events, config.get("algorithm", {}).get("name", ""), not config.get("time_varying"))
-    return logs._replace(absent=find_absent_ranks(folder, files))
+    return logs._replace(absent=find_absent_ranks(folder, rank_logs))
 
 
 def judge_run(
@@ -195,7 +203,7 @@ def judge_run(
     summary: FitSummary | None = None,
     warnings: Sequence[str] = (),
 ) -> Defence:
-    """Return the defence of a finished run with Byzantine ranks and no files; ``rounds`` are those of a TrustLog."""
+    """Return the defence of a finished run with Byzantine ranks and no files, from the ``rounds`` of a ``TrustLog``."""
     return judge_events(plan, list_events(plan, rounds, influences, warnings), summary)
 
 
@@ -207,19 +215,24 @@ def list_events(
 ) -> dict[int, list[Event]]:
     """Return the events that each rank would have written, as far as this process knows them."""
     notes = describe_defence(plan)
-    is_screen_unasked = Kind.UNASKED in map(find_kind, warnings)
+    is_screen_unused = Kind.UNASKED in map(find_kind, warnings)
 
-    def describe_rank(rank: int) -> Iterator[Event]:
+    def generate_events(rank: int) -> Iterator[Event]:
         sources = tuple(plan.topology.sources(rank))
         yield Event("start", plan.label(rank), rank in plan.byzantine, sources, **notes.get(rank, {}))
-        for seen in rounds.get(rank, ()):
-            trust = tuple(value if isfinite(value) else None for value in seen["trust"].tolist())
-            yield Event("round", round=seen["round"], trust=trust, status=tuple(WORDS[code] for code in seen["status"]))
-        if is_screen_unasked:
+        for observation in rounds.get(rank, ()):
+            trust = tuple(value if isfinite(value) else None for value in observation["trust"].tolist())
+            yield Event(
+                "round",
+                round=observation["round"],
+                trust=trust,
+                status=tuple(WORDS[code] for code in observation["status"]),
+            )
+        if is_screen_unused:
             yield Event(Kind.UNASKED.value)
         yield Event("end", influence=influences.get(rank))
 
-    return {rank: list(describe_rank(rank)) for rank in range(plan.topology.size)}
+    return {rank: list(generate_events(rank)) for rank in range(plan.topology.size)}
 
 
 def judge_events(plan: Plan, events: Mapping[int, Sequence[Event]], summary: FitSummary | None) -> Defence:
@@ -237,9 +250,9 @@ def _assess(
     screen: str,
     logs: _Logs,
     summary: FitSummary | None,
-    dead: set[int],
+    dead_ranks: set[int],
 ) -> Defence:
-    """Return the table and the verdict; ``groups`` are the settings of the Byzantine ranks."""
+    """Return the weights of the ranks and the verdict; ``groups`` are the settings of the Byzantine ranks."""
     starts, tallies, ends, *_ = logs
     if logs.is_screen_unasked:
         weakness = f"{method.rpartition(':')[2]!r} never asked its screen"
@@ -247,105 +260,117 @@ def _assess(
         screen = "none"
     weighs_summaries = method == _SUMMARY_METHOD
     tasks = {task.name: task for task in summary.tasks} if summary and weighs_summaries else {}
-    means = {rank: fmean(tally.weights) for rank, tally in tallies.items() if tally.weights}
-    typical = median([means[rank] for rank, start in starts.items() if rank in means and not start.byzantine] or [1.0])
-    ranks = []
+    mean_weights = {rank: fmean(tally.weights) for rank, tally in tallies.items() if tally.weights}
+    typical_weight = median(
+        [mean_weights[rank] for rank, start in starts.items() if rank in mean_weights and not start.byzantine] or [1.0]
+    )
+    rank_weights = []
     for rank, start in starts.items():
         task = tasks.get(start.label)
         summary_weight = task.weight if task and not start.powerless else None
-        weight = means.get(rank, summary_weight)
+        weight = mean_weights.get(rank, summary_weight)
         reason = start.powerless or (task.reason if task else "")
-        reason = reason or _explain(weight, typical, tallies[rank].reasons, weighs_summaries)
+        reason = reason or _explain(weight, typical_weight, tallies[rank].reasons, weighs_summaries)
         if start.cut_off:
             reason = "cut off: it reaches the largest group only through Byzantine ranks"
         if ends and rank not in ends:
-            reason = "it died" if rank in dead else "it did not finish"
+            reason = "it died" if rank in dead_ranks else "it did not finish"
         influence = ends[rank].influence if rank in ends and not start.byzantine else None
-        ranks.append(RankWeight(rank, visible(start.label), start.byzantine, weight, visible(reason), influence))
-    faults = (group[kind]["name"] for group in groups for kind in ("attack", "poison") if group.get(kind))
+        rank_weights.append(RankWeight(rank, visible(start.label), start.byzantine, weight, visible(reason), influence))
+    attack_names = (group[kind]["name"] for group in groups for kind in ("attack", "poison") if group.get(kind))
     is_silence = all((group.get("attack") or {}).get("name") == "silent" for group in groups)
     attackers = [start for start in starts.values() if start.byzantine]
     threat = Threat(
-        name="+".join(dict.fromkeys(name.rpartition(":")[2] for name in faults)),
+        name="+".join(dict.fromkeys(name.rpartition(":")[2] for name in attack_names)),
         weakness=attackers[0].weakness and visible(attackers[0].weakness),
         powerless=visible(attackers[0].powerless) if all(start.powerless for start in attackers) else "",
         guarantee=visible(attackers[0].guarantee),
         is_silence=is_silence,
         sources={rank: start.sources for rank, start in starts.items()},
     )
-    defence = judge_attack(threat, screen, tuple(ranks))
+    defence = judge_attack(threat, screen, tuple(rank_weights))
     isolation = _describe_isolation(logs)
     clauses = [defence.sentence, isolation]
-    if cut_off := sum(start.cut_off for start in starts.values()):
-        clauses.append(f"the Byzantine ranks cut off {cut_off:,} of the honest ones")
+    if cut_off_count := sum(start.cut_off for start in starts.values()):
+        clauses.append(f"the Byzantine ranks cut off {cut_off_count:,} of the honest ones")
     return replace(defence, sentence="; ".join(filter(None, clauses)), isolation=isolation)
 
 
 def _describe_isolation(logs: _Logs) -> str:
+    """Return a clause on the honest ranks that have used no honest message, or an empty string if there are none."""
     attackers = {rank for rank, start in logs.starts.items() if start.byzantine}
-    isolated = sorted(rank for rank, used in logs.used.items() if used <= attackers)
-    if not isolated:
+    isolated_ranks = sorted(rank for rank, used_sources in logs.used.items() if used_sources <= attackers)
+    if not isolated_ranks:
         return ""
-    who = name_tasks(isolated, {rank: visible(start.label) for rank, start in logs.starts.items()}, 3)
-    if not logs.absent and len(isolated) == len(logs.starts) - len(attackers) > 1:
-        who = "all honest ranks" if attackers else "all ranks"
-    if any(logs.used[rank] for rank in isolated):
-        return f"{who} learnt alone or from attackers: no honest message was used in any logged round"
-    return f"{who} learnt alone: no message was used in any logged round"
+    subject = name_tasks(isolated_ranks, {rank: visible(start.label) for rank, start in logs.starts.items()}, 3)
+    if not logs.absent and len(isolated_ranks) == len(logs.starts) - len(attackers) > 1:
+        subject = "all honest ranks" if attackers else "all ranks"
+    if any(logs.used[rank] for rank in isolated_ranks):
+        return f"{subject} learnt alone or from attackers: no honest message was used in any logged round"
+    return f"{subject} learnt alone: no message was used in any logged round"
 
 
 def _find_used(sources: Sequence[int], evaluations: Sequence[Event], has_fixed_links: bool) -> set[int] | None:
-    """Return the neighbours of which a rank has used anything; None if its evaluations cannot tell."""
-    used: set[int] = set()
-    judged = 0
+    """Return the neighbours whose messages a rank has used, or None if it has logged too few rounds to know."""
+    used_sources: set[int] = set()
+    informative_rounds = 0
     for event in evaluations:
         if not event.status or None in (event.trust or ()):
             continue
-        used.update(source for source, status in zip(sources, event.status, strict=False) if "rejected" not in status)
-        if len(used) == len(sources):
-            return used
+        used_sources.update(
+            source for source, status in zip(sources, event.status, strict=False) if "rejected" not in status
+        )
+        if len(used_sources) == len(sources):
+            return used_sources
         # On changing links, the logged rounds may be just those in which the rank has no neighbour.
-        judged += has_fixed_links or any(status != "rejected: absent" for status in event.status)
-    is_complete = all(event.status and event.round == count for count, event in enumerate(evaluations, 1))
-    return used if judged >= _ENOUGH_ROUNDS or (evaluations and is_complete) else None
+        informative_rounds += has_fixed_links or any(status != "rejected: absent" for status in event.status)
+    is_every_round_logged = all(event.status and event.round == count for count, event in enumerate(evaluations, 1))
+    return used_sources if informative_rounds >= _ENOUGH_ROUNDS or (evaluations and is_every_round_logged) else None
 
 
 def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str, has_fixed_links: bool) -> _Logs:
+    """Return a digest of each rank's events: its start and end, the weights that it got, and the sources it used."""
     weighs_summaries = method == _SUMMARY_METHOD
     starts = {}
     tallies: dict[int, _Tally] = defaultdict(lambda: _Tally([], []))
     ends = {}
     is_evaluated = False
-    unasked = set()
-    used = {}
+    ranks_without_screening = set()
+    sources_by_rank = {}
     for rank, events in logs:
         if not (start := next((event for event in reversed(events) if event.event == "start"), None)):
             continue
         starts[rank] = start
         if [event.event for event in events if event.event in ("start", Kind.UNASKED)][-1] == Kind.UNASKED:
-            unasked.add(rank)
+            ranks_without_screening.add(rank)
         if end := next((event for event in reversed(events) if event.event == "end"), None):
-            # What was measured at an end says nothing of the rounds that a later start has added.
+            # The measurements of an 'end' event do not cover the rounds that a later start has added.
             ends[rank] = end if events[-1] is end else Event("end")
         if start.byzantine:
             continue
         evaluations = list({event.round: event for event in events if event.event == "round" and event.round}.values())
         is_evaluated |= bool(evaluations)
-        if not weighs_summaries and (heard := _find_used(start.sources, evaluations, has_fixed_links)) is not None:
-            used[rank] = heard
-        own_tallies = [tallies[source] for source in start.sources]
+        if (
+            not weighs_summaries
+            and (used_sources := _find_used(start.sources, evaluations, has_fixed_links)) is not None
+        ):
+            sources_by_rank[rank] = used_sources
+        source_tallies = [tallies[source] for source in start.sources]
         for event in evaluations[-1:] if weighs_summaries else evaluations:
-            given = _list_reasons(event.status) if event.status and not weighs_summaries else repeat("")
-            for (weights, reasons), trust, reason in zip(own_tallies, event.trust or (), given, strict=False):
+            event_reasons = _list_reasons(event.status) if event.status and not weighs_summaries else repeat("")
+            for (weights, reasons), trust, reason in zip(
+                source_tallies, event.trust or (), event_reasons, strict=False
+            ):
                 if trust is not None and reason != "absent":
                     weights.append(0.0 if reason == "invalid" else trust)
                     reasons.append(reason)
-    is_screen_unasked = bool(ends) and all(rank in unasked for rank in ends)
-    return _Logs(starts, tallies, ends, is_evaluated, is_screen_unasked, used)
+    is_screen_unused = bool(ends) and all(rank in ranks_without_screening for rank in ends)
+    return _Logs(starts, tallies, ends, is_evaluated, is_screen_unused, sources_by_rank)
 
 
 @lru_cache(maxsize=1024)
 def _list_reasons(statuses: tuple[str, ...]) -> Iterable[str]:
+    """Return the reason in each message status, such as 'far' in 'rejected: far', or an empty string if it has none."""
     return tuple(status.partition(": ")[2] for status in statuses)
 
 
@@ -358,17 +383,20 @@ def _decode(lines: Sequence[bytes]) -> Iterator[Event]:
             continue
 
 
-def _explain(weight: float | None, typical: float, reasons: list[str], weighs_summaries: bool) -> str:
-    """Return why a rank has its weight. A screen's reasons explain only a weight below the ``typical`` honest one."""
+def _explain(weight: float | None, typical_weight: float, reasons: list[str], weighs_summaries: bool) -> str:
+    """Return the explanation of a rank's weight.
+
+    The ``reasons`` of a screen are cited only for a weight below the ``typical_weight`` of an honest rank.
+    """
     if weight is None:
         return "no message of it reached an honest rank"
     if weight >= _MOST:
         return "used in full" if weight > 1 - NEGLIGIBLE_WEIGHT else "used almost in full"
-    if weight >= max(_MOST * typical, NEGLIGIBLE_WEIGHT):
-        return f"used {'more than' if _MOST * weight > typical else 'about as much as'} a typical honest rank"
+    if weight >= max(_MOST * typical_weight, NEGLIGIBLE_WEIGHT):
+        return f"used {'more than' if _MOST * weight > typical_weight else 'about as much as'} a typical honest rank"
     if _REASONS.keys() & reasons:
         reason = _REASONS[max(_REASONS, key=reasons.count)]
-        return reason.replace("its ", "some ", 1) if weight > typical / 2 >= NEGLIGIBLE_WEIGHT else reason
+        return reason.replace("its ", "some ", 1) if weight > typical_weight / 2 >= NEGLIGIBLE_WEIGHT else reason
     if weighs_summaries:
         return "its summary is heavy, or far from the others"
     return f"the receivers {'rejected' if weight < NEGLIGIBLE_WEIGHT else 'used only part of'} its messages"

@@ -1,4 +1,7 @@
-"""The table of the defence, as the terminal, the report and JSON show it. ``_defence`` reads it from a run."""
+"""The table of a run's defence against an attack, as the terminal, the report and JSON show it.
+
+The module ``_defence`` reads the table from a run.
+"""
 
 from __future__ import annotations
 
@@ -13,28 +16,28 @@ __all__ = ["NEGLIGIBLE_WEIGHT", "UNSCREENED", "Defence", "Influence", "RankWeigh
 NEGLIGIBLE_WEIGHT = 0.005
 """A weight below this is printed as 0.00."""
 UNSCREENED = ("average", "none")
-"""The names of the screen of a run without a defence."""
+"""The screen names that mean that a run has no defence."""
 _MOST_ROWS = 7
-"""Of Byzantine and of honest ranks, in a table for people."""
+"""The number of Byzantine ranks, and also of honest ranks, to which a longer printed table is cut."""
 
 
 @dataclass(frozen=True)
 class Influence:
-    """What an attack did to one honest rank, compared with the same run in which the Byzantine ranks are silent."""
+    """The effect of an attack on one honest rank, relative to the same run with silent Byzantine ranks."""
 
     shift: float
-    """The distance between its two models in the worst round, over the distance that the silent one has covered."""
+    """The distance between the two runs' models over the distance that the silent one has moved, in the worst round."""
     metric: str
     """The name of a test error, or 'loss' for the training loss of a rank without test rows."""
     error: float
     silent_error: float
     uncertainty: float = 0.0
-    """The standard error of the logarithm of their ratio, from the losses of the same test rows; 0 if unknown."""
+    """The standard error of log(error / silent_error), from the losses of the same test rows, or 0 if unknown."""
     test_rows: int = 0
     error_rates: tuple[float, float] | None = None
-    """A classifier's shares of wrong test rows: under the attack, and with the Byzantine ranks silent."""
+    """A classifier's shares of misclassified test rows: under the attack, and with the Byzantine ranks silent."""
     shares_rows: bool = False
-    """Whether all ranks have the same test rows, so that their errors are no independent evidence."""
+    """Whether all ranks have the same test rows, so that their errors are not independent evidence."""
 
     def as_reported(self) -> Influence:
         """Return the influence on the error that a run prints, which for a classifier is its error rate."""
@@ -52,21 +55,21 @@ class Influence:
 
 @dataclass(frozen=True)
 class RankWeight:
-    """What the honest ranks made of one rank."""
+    """The weight that the honest ranks gave to one rank, with the reason."""
 
     rank: int
     task: str
     byzantine: bool
     weight: float | None
-    """From 0 to 1: the used share of its summary, or of its messages in the evaluated rounds; None: silent."""
+    """The share (0 to 1) of its summary, or of its messages in the evaluated rounds, that was used; None if silent."""
     reason: str
     influence: Influence | None = None
-    """None for a Byzantine rank, and in a run that has not measured it."""
+    """The attack's effect on this rank. It is None for a Byzantine rank, and if the run has not measured it."""
 
 
 @dataclass(frozen=True)
 class Defence:
-    """What became of the attack in a run."""
+    """The outcome of the attack on a run: the verdict, its wording, and the weight of each rank."""
 
     screen: str
     verdict: str
@@ -74,26 +77,28 @@ class Defence:
     sentence: str
     ranks: tuple[RankWeight, ...]
     harm: str = "unknown"
-    """What was measured, whatever is guaranteed: 'none', 'uncertain', 'harmful' or 'unknown'."""
+    """The measured harm, regardless of any guarantee: 'none', 'uncertain', 'harmful' or 'unknown'."""
     worst_rank: int | None = None
-    """The honest rank whose error rose most; None if that was not measured."""
+    """The honest rank whose error rose most, or None if the errors were not measured."""
     outcome: str = ""
-    """The clause of the sentence that says what happened."""
+    """The clause of ``sentence`` that states the effect of the attack."""
     guarantee: str = ""
     """The clause that says whether the influence of any attack by these ranks has a bound."""
     isolation: str = ""
-    """The clause on ranks that used no honest message; empty if there are none."""
+    """The clause on ranks that used no honest message, or an empty string if there are none."""
 
     def list_rows(self) -> list[tuple[str, str, str, str, str]]:
-        """Return a head and a few rows: the Byzantine ranks with most weight, and the honest ones with least."""
+        """Return a header and a few rows: the Byzantine ranks of highest weight, and the honest ones of lowest."""
         rows = [("rank", "task", "kind", "weight", "why")]
         for kind, sign in (("Byzantine", -1), ("honest", 1)):
-            group = [one for one in self.ranks if one.byzantine == (kind == "Byzantine")]
-            group.sort(key=lambda one: sign * round(one.weight or 0.0, 2))
+            group = [entry for entry in self.ranks if entry.byzantine == (kind == "Byzantine")]
+            group.sort(key=lambda entry: sign * round(entry.weight or 0.0, 2))
             count = len(group) if len(group) <= _MOST_ROWS + 1 else _MOST_ROWS
-            rows += [(str(one.rank), one.task, kind, format_mean([one]), one.reason) for one in group[:count]]
-            if rest := group[count:]:
-                rows.append(("", f"{len(rest):,} others", kind, format_mean(rest), "on average"))
+            rows += [(str(entry.rank), entry.task, kind, format_mean([entry]), entry.reason) for entry in group[:count]]
+            if remaining_entries := group[count:]:
+                rows.append(
+                    ("", f"{len(remaining_entries):,} others", kind, format_mean(remaining_entries), "on average")
+                )
         return rows
 
     def format_table(self) -> str:
@@ -101,16 +106,16 @@ class Defence:
         return "\n".join(f"  {line}".rstrip() for line in align(self.list_rows()) if self.ranks)
 
 
-def name_tasks(ranks: Sequence[int], labels: Mapping[int, str], most: int = 6) -> str:
-    """Return "west, east", "task 7" or, without labels, "ranks 0, 1". At most ``most`` of them are listed."""
+def name_tasks(ranks: Sequence[int], labels: Mapping[int, str], max_names: int = 6) -> str:
+    """Return "west, east", "task 7" or, without labels, "ranks 0, 1". At most ``max_names`` of them are listed."""
     names = [labels.get(rank, "") for rank in ranks]
     plural = "s" * (len(ranks) > 1)
     if all(name in ("", str(rank), f"rank {rank}") for rank, name in zip(ranks, names, strict=True)):
-        return f"rank{plural} {list_some(ranks, most)}"
-    return (f"task{plural} " if all(map(str.isdecimal, names)) else "") + list_some(names, most)
+        return f"rank{plural} {list_some(ranks, max_names)}"
+    return (f"task{plural} " if all(map(str.isdecimal, names)) else "") + list_some(names, max_names)
 
 
 def format_mean(ranks: Sequence[RankWeight]) -> str:
-    """Return the mean weight of those ranks that have one."""
-    weights = [one.weight for one in ranks if one.weight is not None]
+    """Return the mean weight of the ranks that have a weight as text, or "-" if none has one."""
+    weights = [entry.weight for entry in ranks if entry.weight is not None]
     return f"{fmean(weights):.2f}" if weights else "-"

@@ -1,4 +1,4 @@
-"""How far the networks of a run have followed their neighbours, in words."""
+"""Describes how far the neural network of each rank has followed the models of its neighbours."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ __all__ = ["FOLLOWING_METRICS", "collect_following", "describe_following"]
 FOLLOWING_METRICS = ("followed", "obstacle", "doubted")
 
 
-def describe_following(ranks: Iterable[Callable[[str], Any]], own_rank: int | None = None) -> tuple[str, str]:
-    """Return a clause and a warning, which may be empty. Each of the honest ``ranks`` looks up its last metrics.
+def describe_following(metric_getters: Iterable[Callable[[str], Any]], own_rank: int | None = None) -> tuple[str, str]:
+    """Return a clause on how many ranks followed their neighbours, and a warning; either may be empty.
 
-    A training loop knows only its ``own_rank``, and gets that named instead of counts.
+    Each item of ``metric_getters`` is a function that returns one of the last metrics of an honest rank by name. A
+    user's training loop knows only its ``own_rank``, so the text then names that rank instead of counting ranks.
     """
     reasons = {
         Obstacle.UNHEARD: "no message arrived",
@@ -28,33 +29,35 @@ def describe_following(ranks: Iterable[Callable[[str], Any]], own_rank: int | No
         Obstacle.UNCONFIRMED: "held-out rows showed no gain",
         Obstacle.NO_ROWS: "no rows were held out to show a gain",
     }
-    reports = [[look_up(name) for name in FOLLOWING_METRICS] for look_up in ranks]
-    reports = [each for each in reports if all(isinstance(value, int | float) for value in each) and each[1] in reasons]
+    reports = [[get_metric(name) for name in FOLLOWING_METRICS] for get_metric in metric_getters]
+    reports = [
+        report for report in reports if all(isinstance(value, int | float) for value in report) and report[1] in reasons
+    ]
     if not reports:
         return "", ""
     shares = [share for share, _, _ in reports if share >= NEGLIGIBLE]
     obstacles = Counter(obstacle for share, obstacle, _ in reports if share < NEGLIGIBLE).most_common()
-    doubting = sum(doubted > 0 for _, _, doubted in reports)
-    weight = f", with a mean weight of {fmean(shares):.2f}" if shares else ""
+    suspicious_count = sum(suspects_majority > 0 for _, _, suspects_majority in reports)
+    weight_text = f", with a mean weight of {fmean(shares):.2f}" if shares else ""
     if own_rank is None:
-        where = f"{doubting} of {len(reports)} ranks"
-        clauses = [f"{len(shares)} of {len(reports)} ranks followed their neighbours{weight}"]
+        subject = f"{suspicious_count} of {len(reports)} ranks"
+        clauses = [f"{len(shares)} of {len(reports)} ranks followed their neighbours{weight_text}"]
         clauses += [f"{count} stayed alone because {reasons[obstacle]}" for obstacle, count in obstacles]
     else:
-        where = f"rank {own_rank}"
-        clauses = [f"{where} followed its neighbours{weight}"] if shares else []
-        clauses += [f"{where} stayed alone because {reasons[obstacle]}" for obstacle, _ in obstacles]
+        subject = f"rank {own_rank}"
+        clauses = [f"{subject} followed its neighbours{weight_text}"] if shares else []
+        clauses += [f"{subject} stayed alone because {reasons[obstacle]}" for obstacle, _ in obstacles]
     warning = (
-        f"at {where}, most neighbours' models copied the rank's own or became worse on its rows. They may overfit, "
+        f"at {subject}, most neighbours' models copied the rank's own or became worse on its rows. They may overfit, "
         f"or be Byzantine. Compare with learning alone; auto:trust_majority=false limits the harm."
     )
-    return "; ".join(clauses), warning if doubting else ""
+    return "; ".join(clauses), warning if suspicious_count else ""
 
 
 def collect_following(
     nodes: Sequence[Node], states: Sequence[NodeState], byzantine: Container[int]
 ) -> list[dict[str, float]]:
-    """Return what ``describe_following`` needs of each honest rank; nothing for methods that do not report it."""
+    """Return the ``FOLLOWING_METRICS`` of each honest rank, or an empty list if the method does not report them."""
     reports = []
     for node, state in zip(nodes, states, strict=True):
         if state.view.rank not in byzantine:

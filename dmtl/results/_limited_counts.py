@@ -1,4 +1,4 @@
-"""The warning that the limit on predicted counts has entered the test errors of a run."""
+"""The warning that the test errors of a run are affected by the upper limit on predicted counts."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from collections.abc import Iterable
 __all__ = ["LIMITED_SHARE", "describe_limited_tests"]
 
 LIMITED_SHARE = "test_limited"
-"""The metric with the share of a rank's test rows whose predictions were limited."""
+"""The name of the metric with the share of a rank's test rows whose predictions were limited."""
 
 
 def describe_limited_tests(shares: Iterable[object]) -> str:
-    """Return a warning from that metric of each honest rank; empty if no prediction was limited."""
-    known = [share for share in shares if isinstance(share, float) and share >= 0]
-    if not any(known):
+    """Return a warning from each honest rank's ``LIMITED_SHARE``, or an empty string if no prediction was limited."""
+    numbers = [share for share in shares if isinstance(share, float) and share >= 0]
+    if not any(numbers):
         return ""
     return (
-        f"the predicted counts of {100 * sum(known) / len(known):.3g} % of the test rows were limited, because they "
-        "lay far above their task's training counts. The setting limited=false of the loss gives the errors without "
-        "that limit."
+        f"the predicted counts of {100 * sum(numbers) / len(numbers):.3g} % of the test rows were limited, because "
+        "they lay far above their task's training counts. The setting limited=false of the loss gives the errors "
+        "without that limit."
     )

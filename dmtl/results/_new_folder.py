@@ -1,4 +1,4 @@
-"""The folder of a command that is repeated without ``--out``."""
+"""Chooses a new, numbered run folder when a command is repeated without ``--out``."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ def with_new_folder(plan: Plan, gather: Callable[[Sequence[int]], list[list[int]
     Hosts with disks of their own have different earlier runs, so the processes agree on the number by ``gather``.
     """
     folder = run_folder(plan.config)
-    is_fixed = plan.config.out or plan.config.overwrite
-    last = 0 if is_fixed else _find_last_number(folder)
-    is_taken = not is_fixed and folder.is_dir() and any(folder.iterdir())
-    answers = [answer for answer in gather([int(is_taken), last]) if len(answer) == 2]
-    if is_fixed or not any(has_results for has_results, _ in answers):
+    is_folder_fixed = plan.config.out or plan.config.overwrite
+    last_number = 0 if is_folder_fixed else _find_last_number(folder)
+    is_taken = not is_folder_fixed and folder.is_dir() and any(folder.iterdir())
+    answers = [answer for answer in gather([int(is_taken), last_number]) if len(answer) == 2]
+    if is_folder_fixed or not any(has_results for has_results, _ in answers):
         return plan
     return vary(plan, config=replace(plan.config, out=f"{folder}-{1 + max(number for _, number in answers)}"))
 
@@ -39,5 +39,5 @@ def _find_last_number(folder: Path) -> int:
 
 def find_free_folder(folder: Path) -> Path:
     """Return the first of FOLDER-2, FOLDER-3 and so on that does not exist."""
-    numbered = (Path(f"{folder}-{number}") for number in count(2))
-    return next(path for path in numbered if not path.exists())
+    candidates = (Path(f"{folder}-{number}") for number in count(2))
+    return next(path for path in candidates if not path.exists())

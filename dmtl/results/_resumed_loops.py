@@ -1,4 +1,4 @@
-"""The log of a user's training loop that was resumed, as one run.
+"""Joins the logs of a user's training loop that was resumed, so that they read as one run.
 
 A loop that resumes after N exchanges logs into the subfolder ``from-N`` of its run folder (``from-N-2`` and so on for
 further attempts), and counts rounds, bytes and seconds from 0 again.
@@ -25,7 +25,7 @@ def mark_finished(run_folder: str, log_folder: str, rank: int) -> None:
     root = Path(run_folder).expanduser()
     folder = Path(log_folder).expanduser()
     if run_folder and folder.parent == root and (root / "config.toml").exists():
-        with suppress(OSError):  # The training is complete without it.
+        with suppress(OSError):  # The training is complete even without this marker.
             folder.mkdir(exist_ok=True)
             (folder / _END_FILE.format(rank)).touch()
 
@@ -38,7 +38,7 @@ def append_continuations(folder: Path, logs: Mapping[int, Log]) -> dict[int, Log
             continuations.append((path, int(match[1]), list_ranks(path)))
     if not continuations:
         return dict(logs)
-    joined = {}
+    joined_logs = {}
     for rank, log in logs.items():
         starts = []
         for path, first_round, later_logs in continuations:
@@ -46,31 +46,38 @@ def append_continuations(folder: Path, logs: Mapping[int, Log]) -> dict[int, Log
             if events:
                 starts.append((_number(events[0], "time"), first_round, events))
         events = read_events(log)[0]
-        for _, first_round, later in sorted(starts, key=lambda start: start[:2]):
-            events = _continue(events, later, first_round)
-        joined[rank] = Log(log.source, [json.dumps(event).encode() for event in events])
-    return joined
+        for _, first_round, later_events in sorted(starts, key=lambda start: start[:2]):
+            events = _continue(events, later_events, first_round)
+        joined_logs[rank] = Log(log.source, [json.dumps(event).encode() for event in events])
+    return joined_logs
 
 
 def _read_end(folder: Path, rank: int) -> list[dict[str, Any]]:
-    """Return the event that ``mark_finished`` stands for, if it was called."""
+    """Return a list with an 'end' event if ``mark_finished`` has marked this rank, or else an empty list."""
     path = folder / _END_FILE.format(rank)
     return [{"event": "end", "time": path.stat().st_mtime}] if path.is_file() else []
 
 
-def _continue(earlier: list[dict[str, Any]], later: list[dict[str, Any]], first_round: int) -> list[dict[str, Any]]:
+def _continue(
+    earlier_events: list[dict[str, Any]], later_events: list[dict[str, Any]], first_round: int
+) -> list[dict[str, Any]]:
     """Return the earlier events up to the checkpoint, and then the later ones with their counters carried on."""
-    events = [event for event in earlier if event["event"] == "start"]
-    evaluations = [event for event in earlier if event["event"] == "round" and event["round"] <= first_round]
+    events = [event for event in earlier_events if event["event"] == "start"]
+    evaluations = [event for event in earlier_events if event["event"] == "round" and event["round"] <= first_round]
     events += evaluations
-    last = evaluations[-1] if evaluations else {}
-    offsets = {"round": first_round, "bytes": _number(last, "bytes"), "seconds": _number(last, "seconds")}
-    for event in later:
+    last_evaluation = evaluations[-1] if evaluations else {}
+    offsets = {
+        "round": first_round,
+        "bytes": _number(last_evaluation, "bytes"),
+        "seconds": _number(last_evaluation, "seconds"),
+    }
+    for event in later_events:
         if event["event"] != "start" and not (event["event"] == "round" and event["round"] == 0):
             events.append(event | {key: _number(event, key) + offset for key, offset in offsets.items()})
     return events
 
 
 def _number(event: Mapping[str, Any], key: str) -> float:
+    """Return the number that an event has under ``key``, or 0 if it has none."""
     value = event.get(key)
     return value if isinstance(value, int | float) else 0

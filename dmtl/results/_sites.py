@@ -1,4 +1,4 @@
-"""Which sites of a run were cut off or could not write their models, in sentences for its closing lines and report."""
+"""Describes the sites of a run that were cut off or could not write their models, for its closing lines and report."""
 
 from __future__ import annotations
 
@@ -35,27 +35,27 @@ _EDGE_EVENTS = re.compile(rb'"event": "(start|lost|returned|stopped|end)"')
 
 
 class Gap(msgspec.Struct):
-    """Rounds in which a rank had no edge to a neighbour."""
+    """A period of rounds, from round ``first`` on, in which a rank had no connection to a neighbour."""
 
     neighbour: int
     first: int
     kind: str
-    """a value of ``Kind``"""
+    """The cause of the gap, as a value of ``Kind``."""
     end: int | None = None
-    """the first round of the new edge; None: there was none"""
+    """The first round with a new connection, or None if the connection never returned."""
 
 
 class Site(msgspec.Struct):
-    """What has become of one rank."""
+    """The fate of one rank: the gaps in its connections, and whether it wrote its results."""
 
     rank: int
     label: str = ""
     neighbours: list[int] = []
     gaps: list[Gap] = []
     finished: bool = False
-    """whether it has written its final state and model"""
+    """Whether the rank has written its final state and model."""
     unwritten: bool = False
-    """whether it has failed to write its files"""
+    """Whether the rank has failed to write its files."""
 
 
 def unwritten_marker(rank: int) -> str:
@@ -64,7 +64,7 @@ def unwritten_marker(rank: int) -> str:
 
 
 def find_gaps(events: Iterable[Mapping[str, Any]], rounds: float = inf) -> list[Gap]:
-    """Return the gaps in the edges of a rank that has ended after so many ``rounds``, from its events.
+    """Return the gaps in the connections of a rank, from its events; the rank has ended after ``rounds`` rounds.
 
     A neighbour that has left in an orderly way, as after a signal, makes no gap.
     """
@@ -79,10 +79,10 @@ def find_gaps(events: Iterable[Mapping[str, Any]], rounds: float = inf) -> list[
             open_gaps.pop(neighbour).end = round
         elif event["event"] == "lost" and neighbour not in open_gaps:
             kind = str(event.get("kind") or find_kind(str(event.get("why", ""))))
-            earlier = next((gap for gap in reversed(gaps) if gap.neighbour == neighbour), None)
-            if earlier and round <= _end(earlier):  # The new edge was never used.
-                earlier.end = None
-                open_gaps[neighbour] = earlier
+            previous_gap = next((gap for gap in reversed(gaps) if gap.neighbour == neighbour), None)
+            if previous_gap and round <= _end(previous_gap):  # The new edge was never used.
+                previous_gap.end = None
+                open_gaps[neighbour] = previous_gap
             elif kind != Kind.LEFT:
                 open_gaps[neighbour] = Gap(neighbour, round, kind)
                 gaps.append(open_gaps[neighbour])
@@ -90,40 +90,40 @@ def find_gaps(events: Iterable[Mapping[str, Any]], rounds: float = inf) -> list[
 
 
 def site_warnings(folder: Path, with_dead: bool = True) -> list[str]:
-    """Return a sentence on each site that was cut off or could not write, as far as this folder knows.
+    """Return a sentence on each site that was cut off or could not write, according to the files in this folder.
 
     Ranks that have died and not returned are left out unless ``with_dead`` is true.
     """
     try:
         markers = (re.fullmatch(r"\.rank-(\d{4,9})\.unwritten", path.name) for path in folder.glob(".rank-*"))
-        unwritten = {int(marker[1]) for marker in markers if marker}
+        unwritten_ranks = {int(marker[1]) for marker in markers if marker}
         files = choose_files(folder)
-        if not (unwritten or files.has_lost_rank):
+        if not (unwritten_ranks or files.has_lost_rank):
             return []
         logs = read_logs(files)
     except (OSError, ResultsError):
         return []
-    sites = {rank: Site(rank) for rank in unwritten}
-    byzantine = set()
-    stopped_at = dict[int, int]()
+    sites = {rank: Site(rank) for rank in unwritten_ranks}
+    byzantine_ranks = set()
+    stop_rounds = dict[int, int]()
     for rank, log in logs.items():
         if events := _since_last_start(log):
             start = events[0]
             neighbours = sorted({*start.get("sources", ()), *start.get("targets", ())})
-            finished = events[-1]["event"] == "end"
-            rounds = events[-1].get("round") if finished else None
-            sites[rank] = Site(rank, start.get("label", ""), neighbours, find_gaps(events, rounds or inf), finished)
+            is_finished = events[-1]["event"] == "end"
+            rounds = events[-1].get("round") if is_finished else None
+            sites[rank] = Site(rank, start.get("label", ""), neighbours, find_gaps(events, rounds or inf), is_finished)
             if start.get("byzantine"):
-                byzantine.add(rank)
+                byzantine_ranks.add(rank)
             if events[-1]["event"] == "stopped":
-                stopped_at[rank] = events[-1].get("round", 0)
-    for site in sites.values():  # A rank that a signal has stopped says so itself, and was not cut off.
-        site.gaps = [gap for gap in site.gaps if gap.first < stopped_at.get(gap.neighbour, inf)]
+                stop_rounds[rank] = events[-1].get("round", 0)
+    for site in sites.values():  # A rank that a signal has stopped logs that itself, and was not cut off.
+        site.gaps = [gap for gap in site.gaps if gap.first < stop_rounds.get(gap.neighbour, inf)]
         if not with_dead:
             site.gaps = [gap for gap in site.gaps if gap.kind != Kind.DIED or gap.end is not None]
-    for rank in unwritten:
+    for rank in unwritten_ranks:
         sites[rank].unwritten = not sites[rank].finished
-    return describe_sites(sites, byzantine)
+    return describe_sites(sites, byzantine_ranks)
 
 
 def has_died(folder: Path, rank: int) -> bool:
@@ -140,39 +140,45 @@ def has_ended(folder: Path, ranks: Iterable[int]) -> bool:
 
 
 def describe_sites(sites: Mapping[int, Site], byzantine: Collection[int] = ()) -> list[str]:
-    """Return a sentence on each loss of an honest site or of an edge between two; ``sites`` may lack some ranks."""
-    honest = {rank: site for rank, site in sorted(sites.items()) if rank not in byzantine}
+    """Return a sentence on each loss of an honest site or of an edge between honest sites.
+
+    ``sites`` may lack some ranks.
+    """
+    honest_sites = {rank: site for rank, site in sorted(sites.items()) if rank not in byzantine}
     sentences = []
-    if unwritten := [rank for rank, site in honest.items() if site.unwritten]:
-        models = "its model" if len(unwritten) == 1 else "their models"
-        sentences.append(f"{name_sites(unwritten, sites)} could not write {models}.")
+    if unwritten_ranks := [rank for rank, site in honest_sites.items() if site.unwritten]:
+        models = "its model" if len(unwritten_ranks) == 1 else "their models"
+        sentences.append(f"{name_sites(unwritten_ranks, sites)} could not write {models}.")
     gaps = {
-        rank: [gap for gap in site.gaps if gap.neighbour not in byzantine and gap.neighbour not in unwritten]
-        for rank, site in honest.items()
+        rank: [gap for gap in site.gaps if gap.neighbour not in byzantine and gap.neighbour not in unwritten_ranks]
+        for rank, site in honest_sites.items()
     }
-    isolated = set()
-    for rank, site in honest.items():
+    isolated_ranks = set()
+    for rank, site in honest_sites.items():
         if periods := list(_isolation(set(site.neighbours).difference(byzantine), gaps[rank])):
-            isolated.add(rank)
-            when = " and ".join(_rounds(*period) for period in periods[-MOST_NAMES:])
-            sentences.append(f"{name_sites([rank], sites)} was cut off from all its neighbours {when}.")
-    sentences += _describe_edges(gaps, isolated, sites)
+            isolated_ranks.add(rank)
+            period_text = " and ".join(_rounds(*period) for period in periods[-MOST_NAMES:])
+            sentences.append(f"{name_sites([rank], sites)} was cut off from all its neighbours {period_text}.")
+    sentences += _describe_edges(gaps, isolated_ranks, sites)
     if len(sentences) > MOST_SENTENCES:
         sentences[MOST_SENTENCES:] = [f"there were {len(sentences) - MOST_SENTENCES} more such losses."]
     return sentences
 
 
-def describe_deaths(rounds: Mapping[int, int], went_on: bool, sites: Mapping[int, Site] | None = None) -> str:
-    """Return the one sentence on dead ranks, given the round in which each was missed first; -1 if that is unknown."""
-    by_round: dict[int, list[int]] = {}
+def describe_deaths(rounds: Mapping[int, int], has_continued: bool, sites: Mapping[int, Site] | None = None) -> str:
+    """Return one sentence on all dead ranks. If ``has_continued`` is true, it adds that the others went on.
+
+    ``rounds`` maps each dead rank to the round in which it was first missed, or to -1 if that round is unknown.
+    """
+    ranks_by_round: dict[int, list[int]] = {}
     for rank, round in sorted(rounds.items()):
-        by_round.setdefault(round, []).append(rank)
+        ranks_by_round.setdefault(round, []).append(rank)
     clauses = [
         f"{name_sites(ranks, sites or {})} died{f' in round {round}' if round >= 0 else ''}"
-        for round, ranks in by_round.items()
+        for round, ranks in ranks_by_round.items()
     ]
-    after = f"; the others went on without {'it' if len(rounds) == 1 else 'them'}" if went_on else ""
-    return f"{', '.join(clauses)}{after}."
+    ending = f"; the others went on without {'it' if len(rounds) == 1 else 'them'}" if has_continued else ""
+    return f"{', '.join(clauses)}{ending}."
 
 
 def name_sites(ranks: Sequence[int], sites: Mapping[int, Site]) -> str:
@@ -184,49 +190,54 @@ def name_sites(ranks: Sequence[int], sites: Mapping[int, Site]) -> str:
     return f"{'rank' if len(ranks) == 1 else 'ranks'} {list_some(names, MOST_NAMES)}"
 
 
-def _describe_edges(gaps: Mapping[int, list[Gap]], isolated: set[int], sites: Mapping[int, Site]) -> Iterator[str]:
-    """Describe the ``gaps`` of each rank by the neighbour that it has missed, unless its isolation says the same."""
-    missed = dict[int, dict[int, list[Gap]]]()
-    for rank, own in gaps.items():
-        for gap in own:
-            seen_from_both_ends = any(other.neighbour == rank for other in gaps.get(gap.neighbour, ()))
-            if not (seen_from_both_ends and {rank, gap.neighbour} & isolated):
-                missed.setdefault(gap.neighbour, {}).setdefault(rank, []).append(gap)
-    described = set[tuple[int, int]]()
-    for neighbour in sorted(missed, key=lambda neighbour: (-len(missed[neighbour]), neighbour)):
-        ranks = [rank for rank in missed[neighbour] if (rank, neighbour) not in described]
-        if not ranks or isolated.issuperset(ranks):
+def _describe_edges(
+    gaps: Mapping[int, list[Gap]], isolated_ranks: set[int], sites: Mapping[int, Site]
+) -> Iterator[str]:
+    """Yield a sentence on each neighbour that ranks have lost, given the ``gaps`` of each rank.
+
+    Gaps that the sentence on one of the ``isolated_ranks`` already covers are left out.
+    """
+    gaps_by_neighbour = dict[int, dict[int, list[Gap]]]()
+    for rank, rank_gaps in gaps.items():
+        for gap in rank_gaps:
+            is_seen_from_both_ends = any(reverse_gap.neighbour == rank for reverse_gap in gaps.get(gap.neighbour, ()))
+            if not (is_seen_from_both_ends and {rank, gap.neighbour} & isolated_ranks):
+                gaps_by_neighbour.setdefault(gap.neighbour, {}).setdefault(rank, []).append(gap)
+    described_edges = set[tuple[int, int]]()
+    for neighbour in sorted(gaps_by_neighbour, key=lambda neighbour: (-len(gaps_by_neighbour[neighbour]), neighbour)):
+        ranks = [rank for rank in gaps_by_neighbour[neighbour] if (rank, neighbour) not in described_edges]
+        if not ranks or isolated_ranks.issuperset(ranks):
             continue
-        described.update((neighbour, rank) for rank in ranks)
-        losses = [gap for rank in ranks for gap in missed[neighbour][rank]]
-        if all(gap.kind == Kind.DIED and gap.end is None for gap in losses):
-            went_on = all(sites[rank].finished for rank in ranks)
-            yield describe_deaths({neighbour: min(gap.first for gap in losses)}, went_on, sites)
+        described_edges.update((neighbour, rank) for rank in ranks)
+        neighbour_gaps = [gap for rank in ranks for gap in gaps_by_neighbour[neighbour][rank]]
+        if all(gap.kind == Kind.DIED and gap.end is None for gap in neighbour_gaps):
+            has_continued = all(sites[rank].finished for rank in ranks)
+            yield describe_deaths({neighbour: min(gap.first for gap in neighbour_gaps)}, has_continued, sites)
             continue
-        when = _rounds(min(gap.first for gap in losses), max(_end(gap) for gap in losses))
-        yield f"{name_sites([neighbour], sites)} was cut off from {name_sites(ranks, sites)} {when}."
+        period_text = _rounds(min(gap.first for gap in neighbour_gaps), max(_end(gap) for gap in neighbour_gaps))
+        yield f"{name_sites([neighbour], sites)} was cut off from {name_sites(ranks, sites)} {period_text}."
 
 
 def _isolation(neighbours: set[int], gaps: Sequence[Gap]) -> Iterator[tuple[int, float]]:
     """Yield the first round and the end of each period in which a rank had no edge to any of its ``neighbours``."""
-    for first in sorted({gap.first for gap in gaps}):
-        current = [gap for gap in gaps if gap.first <= first < _end(gap)]
-        if current and neighbours <= {gap.neighbour for gap in current}:
-            yield first, min(map(_end, current))
+    for first_round in sorted({gap.first for gap in gaps}):
+        open_gaps = [gap for gap in gaps if gap.first <= first_round < _end(gap)]
+        if open_gaps and neighbours <= {gap.neighbour for gap in open_gaps}:
+            yield first_round, min(map(_end, open_gaps))
 
 
 def _end(gap: Gap) -> float:
     return inf if gap.end is None else gap.end
 
 
-def _rounds(first: int, end: float) -> str:
-    if end == inf:
-        return f"from round {first} on"
-    return f"in rounds {first} to {end - 1}" if end - 1 > first else f"in round {first}"
+def _rounds(first_round: int, end_round: float) -> str:
+    if end_round == inf:
+        return f"from round {first_round} on"
+    return f"in rounds {first_round} to {end_round - 1}" if end_round - 1 > first_round else f"in round {first_round}"
 
 
 def _since_last_start(log: Log) -> list[dict[str, Any]]:
-    """Return the last start of a rank, and its later events but for evaluations."""
+    """Return a rank's last 'start' event, and its later events on lost or returned neighbours and on its end."""
     events, _ = read_events(log._replace(lines=[line for line in log.lines if _EDGE_EVENTS.search(line)]))
     starts = [index for index, event in enumerate(events) if event["event"] == "start"]
     return events[starts[-1] :] if starts else []

@@ -1,6 +1,6 @@
 """Lets a batch job recognise the folder of its own experiment, which another job may have taken while it was queued.
 
-The script exports the hash of the experiment as it was submitted, and the run records that in its first events. The
+The script exports the hash of the experiment as it was submitted, and the run records the hash in its first events. The
 stored settings alone would not do: a file of settings may change in the queue, and the job must still resume its run.
 """
 
@@ -16,7 +16,7 @@ from dmtl.results.files import first_start, read_config
 __all__ = ["EXPERIMENT", "check_experiment", "get_submitted_experiment", "hash_experiment"]
 
 EXPERIMENT = "DMTL_EXPERIMENT"
-"""The variable in which a batch script passes the result of ``hash_experiment`` to its ranks."""
+"""The environment variable in which a batch script passes the result of ``hash_experiment`` to its ranks."""
 
 
 def hash_experiment(config: Config) -> str:

@@ -1,4 +1,4 @@
-"""The verdict on an attack. What happened is measured on the models, and what is guaranteed comes from the plan."""
+"""The verdict on an attack. Its effect is measured on the models, and the guarantee comes from the plan."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ _UNMEASURED = "that needs the same run with silent attackers, which must be sync
 
 
 class Threat(NamedTuple):
-    """What is known of an attack before the first round."""
+    """The facts about an attack that are known before the first round."""
 
     name: str
     weakness: str | None
-    """Why its influence has no bound; empty if it has one, and None if an earlier release has not recorded that."""
+    """The reason why its influence has no bound. It is empty if there is a bound, and None if it was not recorded."""
     powerless: str
-    """Why none of the attackers has a way to act; empty if one has."""
+    """The reason why no attacker can affect the run, or an empty string if one can."""
     guarantee: str
-    """What bounds its influence over the whole run. Releases up to 0.7.0 checked only single rounds."""
+    """A clause on the bound of its influence over the whole run. Releases up to 0.7.0 checked only single rounds."""
     is_silence: bool
     sources: Mapping[int, Sequence[int]]
     """The neighbours from which each rank receives."""
@@ -37,12 +37,12 @@ class Threat(NamedTuple):
 def judge_attack(threat: Threat, screen: str, ranks: tuple[RankWeight, ...]) -> Defence:
     """Return the verdict on an attack, given the weight of each rank and the influence on the honest ones."""
     attack = f"the attack {threat.name!r}"
-    attackers = {one.rank for one in ranks if one.byzantine}
-    weights = [one.weight for one in ranks if one.byzantine and one.weight is not None]
-    influences = {one.rank: one.influence for one in ranks if one.influence}
+    attackers = {entry.rank for entry in ranks if entry.byzantine}
+    attacker_weights = [entry.weight for entry in ranks if entry.byzantine and entry.weight is not None]
+    influences = {entry.rank: entry.influence for entry in ranks if entry.influence}
     if len(influences) + len(attackers) < len(ranks):
         influences = {}
-    if reason := _explain_inaction(threat, screen, weights, influences):
+    if reason := _explain_inaction(threat, screen, attacker_weights, influences):
         outcome = f"{attack} had no way to act, and tested no defence: {reason}"
         return Defence(screen, "no way to act", outcome, ranks, harm="none", outcome=outcome)
 
@@ -59,11 +59,11 @@ def judge_attack(threat: Threat, screen: str, ranks: tuple[RankWeight, ...]) -> 
         evidence = f"each honest model stayed within {_NEARLY * 100:.0f} % of that with these ranks silent"
     else:
         verdict = "harmful" if harm.level == "harmful" else "bounded"
-        outcome = f"{attack} {_describe_harm(harm, is_rejected=bool(weights) and not any(weights))}"
-        labels = {one.rank: one.task for one in ranks}
+        outcome = f"{attack} {_describe_harm(harm, is_rejected=bool(attacker_weights) and not any(attacker_weights))}"
+        labels = {entry.rank: entry.task for entry in ranks}
         evidence = _list_figures(harm, influences, threat.sources[harm.worst_rank], attackers, labels)
     if threat.weakness and verdict != "stopped":
-        is_unchecked = screen in UNSCREENED and min(weights, default=0) > 1 - NEGLIGIBLE_WEIGHT
+        is_unchecked = screen in UNSCREENED and min(attacker_weights, default=0) > 1 - NEGLIGIBLE_WEIGHT
         verdict = "undefended" if is_unchecked else "not bounded"
     sentence = f"{outcome} ({evidence}); {guarantee}"
     defence = Defence(screen, verdict, sentence, ranks, outcome=outcome, guarantee=guarantee)
@@ -71,17 +71,20 @@ def judge_attack(threat: Threat, screen: str, ranks: tuple[RankWeight, ...]) -> 
 
 
 def _is_like_silence(influences: Mapping[int, Influence]) -> bool:
-    return bool(influences) and all(max(one.shift, abs(one.rise)) <= _NEARLY for one in influences.values())
+    """Return whether every honest model and error is nearly the same as in the run with silent attackers."""
+    return bool(influences) and all(
+        max(influence.shift, abs(influence.rise)) <= _NEARLY for influence in influences.values()
+    )
 
 
 def _explain_inaction(
-    threat: Threat, screen: str, weights: Sequence[float], influences: Mapping[int, Influence]
+    threat: Threat, screen: str, attacker_weights: Sequence[float], influences: Mapping[int, Influence]
 ) -> str:
-    """Return why an attack had no way to act; empty if it had one."""
-    has_moved = any(one.shift for one in influences.values())
-    if not has_moved and (threat.powerless or threat.is_silence or (influences and not weights)):
+    """Return the reason why an attack could not affect the run, or an empty string if it could."""
+    has_moved = any(influence.shift for influence in influences.values())
+    if not has_moved and (threat.powerless or threat.is_silence or (influences and not attacker_weights)):
         return threat.powerless or "no message of a Byzantine rank reached an honest one"
-    if screen in UNSCREENED and _is_like_silence(influences) and max(weights, default=0) < NEGLIGIBLE_WEIGHT:
+    if screen in UNSCREENED and _is_like_silence(influences) and max(attacker_weights, default=0) < NEGLIGIBLE_WEIGHT:
         return "its messages were invalid, which is the same as silence"
     return ""
 
@@ -99,7 +102,7 @@ def _describe_guarantee(threat: Threat, defender: str) -> str:
 
 
 def _describe_harm(harm: Harm, is_rejected: bool) -> str:
-    """Return the predicate of a sentence on the attack.
+    """Return the words that follow "the attack ..." in the verdict, such as "did harm".
 
     Rejected messages can still change the models, because they affect which honest messages a screen prefers.
     """
@@ -123,17 +126,18 @@ def _list_figures(
     attackers: set[int],
     labels: Mapping[int, str],
 ) -> str:
-    """Return the errors with and without the attack; ``sources`` are the neighbours of the worst rank."""
+    """Return clauses on the errors with and without the attack; ``sources`` are the neighbours of the worst rank."""
     mean = harm.mean
-    worst = influences[harm.worst_rank].as_reported()
+    worst_case = influences[harm.worst_rank].as_reported()
     clauses = [
         f"the honest ranks' mean {name_metric(mean.metric)} is {number(mean.error)}, "
         f"and {number(mean.silent_error)} with the Byzantine ranks silent"
     ]
-    if worst.rise > 0:
+    if worst_case.rise > 0:
         clauses.append(
             f"compared with that silent run, worst off is {name_tasks([harm.worst_rank], labels)}, "
-            f"with {len(attackers.intersection(sources))} of {len(sources)} neighbours Byzantine: {_compare(worst)}"
+            f"with {len(attackers.intersection(sources))} of {len(sources)} neighbours Byzantine: "
+            f"{_compare(worst_case)}"
         )
     if harm.is_hidden:
         rank = max(influences, key=lambda rank: influences[rank].rise)

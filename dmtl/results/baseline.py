@@ -1,8 +1,8 @@
-"""The run against which gains count: each rank alone, and trained as well as in the run that it is compared with.
+"""The baseline of a run: each rank learns alone, and is trained as thoroughly as in that run.
 
-For a linear loss it is ``local:best=true`` on the common scale, whose test errors every run records. Every other model
-is only as good as its training, so its baseline takes the steps of the method and leaves out the messages. All
-functions take the settings of a planned run, as its folder stores them.
+For a linear loss the baseline is ``local:best=true`` on the common scale, whose test errors every run records. Every
+other model is only as good as its training, so its baseline takes the steps of the method and leaves out the messages.
+All functions take the settings of a planned run, as its folder stores them.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ BEST_ALONE = {"algorithm": {"name": "local", "best": True}}
 _PULLS = ("median-pull", "bounded-pull")
 """The methods that learn alone with strength=0."""
 _FALLING_STEP = "0.1/sqrt(t)"
-"""The step size on a stream or a loss with kinks, if the method has none to take over."""
+"""The step size on a stream or a non-smooth loss, if the method has none to take over."""
 _TUNED = ("auto", "l2", "step_size")
-"""What ``--tune`` may choose for a rank alone."""
+"""The settings that ``--tune`` may choose for a rank that learns alone."""
 
 Settings = Mapping[str, Any]
 
@@ -38,7 +38,10 @@ def learns_alone(config: Settings) -> bool:
 
 
 def choose_baseline(config: Settings) -> dict[str, Any]:
-    """Return the settings that turn a run into its baseline; its rounds are among them if they are part of a recipe."""
+    """Return the settings that turn a run into its baseline.
+
+    They include the number of rounds if the baseline's result depends on the length of its training.
+    """
     task = config.get("task") or {}
     if task.get("name") in LINEAR_LOSSES and not config.get("stream"):
         return dict(BEST_ALONE)
@@ -47,12 +50,12 @@ def choose_baseline(config: Settings) -> dict[str, Any]:
         return {"algorithm": method}
     recipe = {key: config[key] for key in ("rounds", "standardise") if config.get(key)}
     stop = config.get("stop") or ""
-    if stop and not stop.startswith("gap"):  # Only methods with a dual have that certificate.
+    if stop and not stop.startswith("gap"):  # Only methods with a dual can certify a duality gap.
         recipe["stop"] = stop
     if stop.startswith(("stalled", "held_out")):
         recipe["held_out"] = config["held_out"]
-    if tuned := [part for part in (config.get("tune") or "").split(",") if part.partition("=")[0] in _TUNED]:
-        recipe["tune"] = ",".join(tuned)
+    if tuned_settings := [part for part in (config.get("tune") or "").split(",") if part.partition("=")[0] in _TUNED]:
+        recipe["tune"] = ",".join(tuned_settings)
     return {"algorithm": method, **recipe}
 
 
@@ -66,15 +69,18 @@ def advise_baseline(config: Settings) -> str:
 
 
 def better_baseline(baseline: Settings, config: Settings | None = None) -> str:
-    """Return the options of a fairer baseline for the run ``config`` than the run ``baseline``; empty if it is fair."""
+    """Return the options of a fairer baseline for the run ``config``, or an empty string if ``baseline`` is fair.
+
+    Without ``config``, the settings ``baseline`` are compared with their own fair baseline.
+    """
     config = config or baseline
-    wanted = choose_baseline(config)
-    is_fair = _is_best_alone(baseline) if wanted == BEST_ALONE else choose_baseline(baseline) == wanted
+    fair_baseline = choose_baseline(config)
+    is_fair = _is_best_alone(baseline) if fair_baseline == BEST_ALONE else choose_baseline(baseline) == fair_baseline
     return "" if is_fair else advise_baseline(config)
 
 
 def _is_best_alone(config: Settings) -> bool:
-    """Return whether a run of linear tasks is learning alone itself, with the scale and the rows of the definition."""
+    """Return whether a run of linear tasks is ``BEST_ALONE`` on the common scale, with no rows held out."""
     is_common = config.get("standardise", "auto") in ("auto", "common")
     has_right_scale = is_common or is_scale_part_of_model(config.get("task"), config.get("features"))
     return bool(config["algorithm"].get("best")) and has_right_scale and not config.get("held_out")
@@ -83,14 +89,14 @@ def _is_best_alone(config: Settings) -> bool:
 def _choose_method(method: Settings, loss: str | None, is_stream: bool) -> dict[str, Any]:
     """Return the method that takes the local steps of ``method``, and uses no message."""
     name = method.get("name")
-    is_network = loss in NETWORK_LOSSES
-    has_plain_adam = name == "median-pull" and is_network
+    is_neural_network = loss in NETWORK_LOSSES
+    has_plain_adam = name == "median-pull" and is_neural_network
     if name in _PULLS:
-        changed = _drop_defaults("algorithm", method)
-        if method.get("trust_majority") is None:  # Only with it does 'lasting' change the training.
-            changed.pop("lasting", None)
-        if not has_plain_adam or changed.keys() - {"name", "strength", "steps", "step_size"}:
-            return changed | {"strength": 0}
+        custom_settings = _drop_defaults("algorithm", method)
+        if method.get("trust_majority") is None:  # 'lasting' changes the training only if this is set.
+            custom_settings.pop("lasting", None)
+        if not has_plain_adam or custom_settings.keys() - {"name", "strength", "steps", "step_size"}:
+            return custom_settings | {"strength": 0}
     keys = ["step_size", "steps", "epochs", "weight_decay"]
     if name == "local" or "epochs" in method:  # The momentum of other methods belongs to their averages.
         keys.append("momentum")
@@ -98,7 +104,7 @@ def _choose_method(method: Settings, loss: str | None, is_stream: bool) -> dict[
     if "steps" in recipe:
         recipe.pop("epochs", None)
     optimizer = method.get("optimizer", "adam" if has_plain_adam or name == "gt-adam" else "sgd")
-    if optimizer != "sgd" and (is_network or (optimizer != "auto" and "step_size" in recipe)):
+    if optimizer != "sgd" and (is_neural_network or (optimizer != "auto" and "step_size" in recipe)):
         recipe = {"step_size": 0.001} | recipe | {"optimizer": "adam"}
     elif is_stream:
         recipe.setdefault("step_size", _FALLING_STEP)
@@ -110,7 +116,7 @@ def _choose_method(method: Settings, loss: str | None, is_stream: bool) -> dict[
 
 
 def _drop_defaults(kind: str, spec: Settings) -> dict[str, Any]:
-    """Return a component without the settings that have their defaults. The user's code is not imported for that."""
+    """Return a component's spec without the settings that have their defaults. User code is not imported."""
     if spec.get("name") not in BUILTIN[kind]:
         return dict(spec)
     defaults = {field.name: field.default for field in dataclasses.fields(find(kind, spec["name"]))}

@@ -4,16 +4,17 @@ Theory of operation
 -------------------
 Each rank saves its own state and reads no other rank's. A run resumes from a round that all ranks have saved. Ranks are
 in different rounds, however, and exchange no messages about checkpoints. So each rank works out from the graph which
-round all ranks must have reached (``guaranteed_round``): it has ended a round only with the messages of its neighbours,
-which therefore have reached that round, and so on. All ranks have then saved every round before it, so the last of
-these is kept, and every later one.
+round all ranks must have reached (``guaranteed_round``): a rank can end a round only with the messages of its
+neighbours, which therefore have reached that round, and so on. All ranks have then saved every checkpoint before that
+round, so the last of these checkpoints is kept, and every later one.
 
 After a death the survivors save rounds that the dead rank lacks. A resumed run then counts on from the round that most
 ranks have, and each rank takes its newest state, whether that is earlier or later.
 
-A checkpoint holds what the next round needs and nothing of the transport, and the run and the rank that it is of
-(``Origin``): copied between folders or renamed, it is refused. Those of format 1 lack this; if their round was
-evaluated, the loss of the model must be the one in the rank's events. What is incomplete or damaged is ignored.
+A checkpoint holds the state that the next round needs, and nothing of the transport. It also names its run and its rank
+(``Origin``), so it is refused if it was copied between folders or renamed. Checkpoints of format 1 lack the origin; if
+their round was evaluated, the loss of the model must be the one in the rank's events. Incomplete or damaged checkpoints
+are ignored.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ __all__ = [
 ]
 
 GuaranteedRound = Callable[[int], int]
-"""round that a rank has reached -> latest round that all ranks must have reached by then"""
+"""Maps the round that a rank has reached to the latest round that all ranks must have reached by then."""
 
 _STATE = re.compile(r"rank-(\d{4,9})(\.[a-z]+|)(?:\.ckpt-\d{6,12})?\.npz")
 
@@ -73,7 +74,7 @@ _NEVER = 2**40
 """A round beyond the end of any run."""
 
 GROWTH = 1000
-"""how many times as large as at its start a state may become, beside some that is always allowed"""
+"""The factor by which a saved state may exceed its initial size, in addition to a fixed allowance of bytes."""
 
 
 class Checkpoint(NamedTuple):
@@ -85,16 +86,16 @@ class Checkpoint(NamedTuple):
     memory: Any
     attack: Any
     received: Any
-    """the messages of the last round (1 + k, f d) and their ages (k,), which an attack may use; () on honest ranks"""
+    """The last round's messages (1 + k, f d) and their ages (k,), which an attack may use, or () on honest ranks."""
     channel: Any = ()
-    """messages in transit, a ``ChannelState``"""
+    """The messages in transit, as a ``ChannelState``."""
 
 
 class Origin(NamedTuple):
-    """The run and the rank that a checkpoint is of."""
+    """The run and the rank to which a checkpoint belongs."""
 
     run: str
-    """``Plan.run_identity``"""
+    """The value of ``Plan.run_identity``."""
     rank: int
 
 
@@ -119,60 +120,61 @@ def flatten(state: Any, path: str = "") -> dict[str, Any]:
     return arrays
 
 
-def unflatten(like: Any, arrays: Mapping[str, Any], path: str = "", resizable: bool = False) -> Any:
-    """Return the state that ``flatten`` made into ``arrays``, with the structure of ``like``.
+def unflatten(template: Any, arrays: Mapping[str, Any], path: str = "", resizable: bool = False) -> Any:
+    """Return the state that ``flatten`` made into ``arrays``, with the structure of ``template``.
 
-    Raises ResultsError if names, types or shapes differ. An axis of length 0 in ``like`` takes any length, because
+    Raises ResultsError if names, types or shapes differ. An axis of length 0 in ``template`` takes any length, because
     some states are empty at the start and grow. So does every axis within the fields that a state lists as
     ``_resizable``. A state whose structure changes during a run returns the stored one from ``match_checkpoint``.
     """
-    if like is None:
+    if template is None:
         return None
-    if hasattr(like, "match_checkpoint"):
-        like = like.match_checkpoint(lambda key: arrays.get(f"{path}.{key}" if path else key))
-    if isinstance(like, tuple):
-        keys = list(getattr(like, "_fields", range(len(like))))
-        resized = getattr(like, "_resizable", ())
+    if hasattr(template, "match_checkpoint"):
+        template = template.match_checkpoint(lambda key: arrays.get(f"{path}.{key}" if path else key))
+    if isinstance(template, tuple):
+        keys = list(getattr(template, "_fields", range(len(template))))
+        resizable_fields = getattr(template, "_resizable", ())
         parts = [
-            unflatten(part, arrays, f"{path}.{key}" if path else str(key), resizable or key in resized)
-            for key, part in zip(keys, like, strict=True)
+            unflatten(part, arrays, f"{path}.{key}" if path else str(key), resizable or key in resizable_fields)
+            for key, part in zip(keys, template, strict=True)
         ]
-        return type(like)(*parts) if hasattr(like, "_fields") else tuple(parts)
+        return type(template)(*parts) if hasattr(template, "_fields") else tuple(parts)
     if path not in arrays:
         raise ResultsError(f"the checkpoint has no {path!r}. It is of another method or version.")
-    if hasattr(like, "from_checkpoint"):  # ``flatten`` has converted this object to an array.
-        return like.from_checkpoint(arrays[path])
+    if hasattr(template, "from_checkpoint"):  # ``flatten`` has converted this object to an array.
+        return template.from_checkpoint(arrays[path])
     value = arrays[path]
-    expected = np.asarray(like)
+    prototype = np.asarray(template)
     from dmtl.results.earlier.states import fits
 
-    if not fits(value, np.empty((0,) * expected.ndim, expected.dtype) if resizable else expected):
+    if not fits(value, np.empty((0,) * prototype.ndim, prototype.dtype) if resizable else prototype):
         raise ResultsError(
-            f"the checkpoint has {path!r} as {value.dtype} of shape {value.shape}, not as {expected.dtype} of shape "
-            f"{expected.shape}. It is of another method or version."
+            f"the checkpoint has {path!r} as {value.dtype} of shape {value.shape}, not as {prototype.dtype} of shape "
+            f"{prototype.shape}. It is of another method or version."
         )
-    return value if isinstance(like, np.ndarray) else value.item()
+    return value if isinstance(template, np.ndarray) else value.item()
 
 
-def pack_state(state: Any, origin: Origin | None = None, **more: Any) -> bytes:
-    """Return the arrays of a state, and ``more``, as the content of an npz file."""
-    return npz_bytes({**flatten(state), **flatten(origin, "origin"), **more, "format": np.asarray(FORMAT)})
+def pack_state(state: Any, origin: Origin | None = None, **extra_arrays: Any) -> bytes:
+    """Return the content of an npz file with the arrays of a state, its origin, and any further arrays by keyword."""
+    return npz_bytes({**flatten(state), **flatten(origin, "origin"), **extra_arrays, "format": np.asarray(FORMAT)})
 
 
 class Checkpointer:
     """Writes the checkpoints of the ranks of one process and deletes those that no resume can need."""
 
-    def __init__(self, files: HostFiles, guaranteed: GuaranteedRound, run: str = "") -> None:
-        """``run``: its ``Plan.run_identity``; empty: the checkpoints do not say which run they are of."""
+    def __init__(self, files: HostFiles, get_guaranteed_round: GuaranteedRound, run: str = "") -> None:
+        """Store ``run``, the ``Plan.run_identity``, in each checkpoint; if it is empty, no origin is stored."""
         self._files = files
         self._run = run
-        self._guaranteed = guaranteed
+        self._guaranteed = get_guaranteed_round
         self._saved = -1
 
     def save(self, *states: NodeState, beside: Iterable[tuple[str, bytes]] = ()) -> None:
-        """Write the states of one round, and keep the last one before the round that all ranks have reached.
+        """Write the states of one round, and delete the checkpoints that no resumed run can need.
 
-        The files ``beside`` them are written first, so that no complete checkpoint lacks them.
+        The last checkpoint before the round that all ranks have reached is kept, and all later ones. ``beside`` has the
+        names and contents of further files. These are written first, so that no complete checkpoint lacks them.
         """
         round = states[0].view.round
         with writing(self._files.folder):
@@ -184,13 +186,13 @@ class Checkpointer:
                     self._files.add(f"rank-{rank:04d}.ckpt-{round:06d}.npz", content, round)
                 self._files.sync()
                 self._saved = round
-        reached = self._guaranteed(round)
+        common_round = self._guaranteed(round)
         with suppress(OSError):  # A checkpoint too many is no reason to end a run.
-            self._files.drop(lambda rounds: [known for known in rounds if known < reached][:-1])
+            self._files.drop(lambda rounds: [saved_round for saved_round in rounds if saved_round < common_round][:-1])
 
 
 def guaranteed_round(plan: Plan, node: Node) -> GuaranteedRound:
-    """Return how a rank finds out which round all ranks must have reached, without asking them."""
+    """Return a function from this rank's round to the round that all ranks must have reached; it sends no message."""
     if plan.config.asynchronous:
         return lambda round: round  # Each rank resumes from its own last round.
     if not node.message_shape[0]:
@@ -212,31 +214,31 @@ def _find_common_round(plan: Plan, rank: int, round: int) -> int:
     One exception: a rushing rank uses the last round's messages of other rushing ranks, which may be a round behind.
     """
     topology = plan.topology
-    changing = plan.changing
-    links = changing.links if changing else topology.mixing.links.pairs
-    both_ways = links if topology.directed else np.concatenate((links, links[:, ::-1]))
-    source, target = both_ways.T
-    rushing = np.zeros(topology.size, np.bool_)
-    rushing[[one for one, kind in plan.byzantine.items() if kind.attack and kind.attack.rushing]] = True
-    late = rushing[source] & rushing[target]
+    link_schedule = plan.changing
+    links = link_schedule.links if link_schedule else topology.mixing.links.pairs
+    directed_links = links if topology.directed else np.concatenate((links, links[:, ::-1]))
+    source, target = directed_links.T
+    is_rushing = np.zeros(topology.size, np.bool_)
+    is_rushing[[attacker for attacker, kind in plan.byzantine.items() if kind.attack and kind.attack.rushing]] = True
+    is_late = is_rushing[source] & is_rushing[target]
     # Ranks that must have reached ``round``, and those that must have reached the round before it.
-    reached = np.arange(len(rushing)) == rank
-    reached_before = np.zeros_like(rushing)
-    while round > 0 and not reached.all():
+    has_reached = np.arange(len(is_rushing)) == rank
+    has_reached_previous = np.zeros_like(is_rushing)
+    while round > 0 and not has_reached.all():
         round -= 1
-        active = np.resize(changing.active(round), len(both_ways)) if changing else True
-        received = reached[target]
-        reached = reached | reached_before
-        reached[source[received & active & ~late]] = True
-        reached_before[source[received & late]] = True
+        is_active = np.resize(link_schedule.active(round), len(directed_links)) if link_schedule else True
+        has_received = has_reached[target]
+        has_reached = has_reached | has_reached_previous
+        has_reached[source[has_received & is_active & ~is_late]] = True
+        has_reached_previous[source[has_received & is_late]] = True
     return round
 
 
 class Saved:
-    """The states that a folder has: checkpoints, and final states."""
+    """The saved states in a run folder: checkpoints and final states."""
 
     def __init__(self, folder: Path, infix: str = "") -> None:
-        """With an ``infix`` they are those whose names have it after the rank, such as the silent twin's."""
+        """Index the state files that have ``infix`` after the rank in their names, as those of the silent twin do."""
         self._folder = folder
         self._members: dict[int, list[Place]] = {}
         for name, member in choose_files(folder).members.items() if folder.is_dir() else ():
@@ -244,111 +246,119 @@ class Saved:
                 self._members.setdefault(int(match[1]), []).append(member)
 
     def places(self, rank: int) -> dict[int, Place]:
-        """Return the complete states of a rank, by round."""
+        """Return the location of each complete state of a rank, by round."""
         rounds = ((read_arrays(member, ("round",)).get("round"), member) for member in self._members.get(rank, ()))
-        known = (
+        valid_rounds = (
             (int(round), member)
             for round, member in rounds
             if round is not None and round.dtype == int and not round.ndim
         )
-        return {round: member for round, member in known if 0 <= round < _NEVER}
+        return {round: member for round, member in valid_rounds if 0 <= round < _NEVER}
 
     def rounds(self, rank: int) -> list[int]:
         """Return the rounds from which a rank can resume, the latest first."""
         return sorted(self.places(rank), reverse=True)
 
     def load(self, node: Node, round: int, plan: Plan | None = None, newest: bool = False) -> NodeState:
-        """Return the state before ``round``; on a rank that lacks it, its last state before that, or its start.
+        """Return a node's state before ``round``, or else its last earlier state, or else its initial state.
 
-        ``newest``: its last state takes the place of that before ``round``, even if it is a later one.
+        If ``newest`` is true, the rank's latest state is used instead, even if it is from a later round.
 
         Raises ResultsError for the state of another rank, method, size or precision, of a newer format, or of another
         run than ``plan``.
         """
-        start = node.start()
+        initial_state = node.start()
         folder = self._folder
-        files = {known: member for known, member in self.places(node.view.rank).items() if newest or known <= round}
+        files = {
+            saved_round: member
+            for saved_round, member in self.places(node.view.rank).items()
+            if newest or saved_round <= round
+        }
         if node.channel and node.channel.feedback and round != max(files, default=None):
             raise ResultsError(
                 f"{folder}: a compressor with feedback needs the same copies on both ends of a link, and rank "
                 f"{node.view.rank} has not saved round {round}, from which the others resume. Start a new run."
             )
         if not files:
-            return start._replace(view=node.at_round(start.view._replace(round=round)))
+            return initial_state._replace(view=node.at_round(initial_state.view._replace(round=round)))
         member = files[max(files)]
-        size = sum(array.nbytes for array in flatten(checkpoint(start)).values())
+        size = sum(array.nbytes for array in flatten(checkpoint(initial_state)).values())
         arrays = read_arrays(member, most=GROWTH * size + 2**28)
         from dmtl.results.earlier.states import upgrade_state
 
         try:
-            today = upgrade_state(
-                arrays, lambda x: flatten(checkpoint(start if x is None else node.start(x))), plan, node
+            upgraded_arrays = upgrade_state(
+                arrays, lambda x: flatten(checkpoint(initial_state if x is None else node.start(x))), plan, node
             )
             _check_origin(folder, node, arrays, plan)
-            saved = _unpack(start, today)
+            saved_checkpoint = _unpack(initial_state, upgraded_arrays)
         except ResultsError as error:
             raise ResultsError(f"{member}, rank {node.view.rank}, round {max(files)}: {error}") from None
-        return _restore(node, start, saved, round)
+        return _restore(node, initial_state, saved_checkpoint, round)
 
 
-def _unpack(start: NodeState, arrays: Mapping[str, Any]) -> Checkpoint:
-    """Return the checkpoint in ``arrays``, of a rank whose state before round 0 is ``start``.
+def _unpack(initial_state: NodeState, arrays: Mapping[str, Any]) -> Checkpoint:
+    """Return the checkpoint in ``arrays``, for a rank whose state before round 0 is ``initial_state``.
 
-    A resumed run has all ranks. So of a rank that had regrouped without some of them only the model is of use.
+    A resumed run has all ranks again. So if a rank had regrouped without some ranks, only its model is of use.
     """
-    like = checkpoint(start)
-    view = start.view
+    template = checkpoint(initial_state)
+    view = initial_state.view
     if "model.census.changed" not in arrays:
-        return cast(Checkpoint, unflatten(like, arrays))
-    bare = wrappers.call_census(None, view, start.x)
+        return cast(Checkpoint, unflatten(template, arrays))
+    census_state = wrappers.call_census(None, view, initial_state.x)
     if np.shape(arrays.get("model.running.silent", 0)) == (0,):
-        running = wrappers.call_census(start.model, view).kept
-        model = unflatten(bare._replace(kept=None, running=running), arrays, "model")
-        model = model._replace(kept=bare.kept if "model.kept.rank" in arrays else None)
+        running_attempt = wrappers.call_census(initial_state.model, view).kept
+        model = unflatten(census_state._replace(kept=None, running=running_attempt), arrays, "model")
+        model = model._replace(kept=census_state.kept if "model.kept.rank" in arrays else None)
     else:
-        before = view._replace(round=unflatten(0, arrays, "round"))
-        model = wrappers.call_census(None, before, unflatten(start.x, arrays, "model.x"))
-    return cast(Checkpoint, unflatten(like._replace(model=None), arrays))._replace(model=model)
+        saved_view = view._replace(round=unflatten(0, arrays, "round"))
+        model = wrappers.call_census(None, saved_view, unflatten(initial_state.x, arrays, "model.x"))
+    return cast(Checkpoint, unflatten(template._replace(model=None), arrays))._replace(model=model)
 
 
-def _restore(node: Node, start: NodeState, saved: Checkpoint, round: int) -> NodeState:
-    """Return the state of a checkpoint; ``start`` has what was not saved."""
-    view = node.at_round(start.view._replace(round=round, trust=saved.trust))
-    state = start._replace(
-        view=view, model=saved.model, memory=saved.memory, attack=saved.attack, channel=saved.channel
+def _restore(node: Node, initial_state: NodeState, saved_checkpoint: Checkpoint, round: int) -> NodeState:
+    """Return the node state of a checkpoint; the fields that were not saved come from ``initial_state``."""
+    view = node.at_round(initial_state.view._replace(round=round, trust=saved_checkpoint.trust))
+    state = initial_state._replace(
+        view=view,
+        model=saved_checkpoint.model,
+        memory=saved_checkpoint.memory,
+        attack=saved_checkpoint.attack,
+        channel=saved_checkpoint.channel,
     )
-    if saved.received:
-        flat, age = saved.received
-        box = Mailbox(node.view, node.message_shape, node.dtype)
-        box.sent[:] = flat[0].reshape(box.sent.shape)
-        box.received[:] = flat[1:].reshape(box.received.shape)
-        state = state._replace(inbox=box.open(age))
+    if saved_checkpoint.received:
+        messages, age = saved_checkpoint.received
+        mailbox = Mailbox(node.view, node.message_shape, node.dtype)
+        mailbox.sent[:] = messages[0].reshape(mailbox.sent.shape)
+        mailbox.received[:] = messages[1:].reshape(mailbox.received.shape)
+        state = state._replace(inbox=mailbox.open(age))
     return state
 
 
-def resume_round(rounds: Sequence[Sequence[int]], since: int = 0) -> int:
-    """Return the latest round that all ranks have saved; else the one that most have saved, else 0.
+def resume_round(rounds: Sequence[Sequence[int]], min_round: int = 0) -> int:
+    """Return the latest round that all ranks have saved, or else the round that most have saved, or else 0.
 
-    ``rounds[r]`` are those of rank r; those before ``since`` do not count.
+    ``rounds[r]`` are the saved rounds of rank r. Rounds before ``min_round`` do not count.
     """
-    counts = Counter(round for saved in rounds for round in saved if round >= since)
+    counts = Counter(round for saved_rounds in rounds for round in saved_rounds if round >= min_round)
     return max(counts, key=lambda round: (counts[round], round), default=0)
 
 
-def ranks_behind(rounds: Sequence[Sequence[int]], since: int = 0) -> Mapping[int, int]:
+def ranks_behind(rounds: Sequence[Sequence[int]], min_round: int = 0) -> Mapping[int, int]:
     """Return the ranks that resume from another state than that of ``resume_round``, with the round of that state.
 
     Unless all ranks have that round, each takes its newest state, which may also be a later one.
     """
-    start = resume_round(rounds, since)
-    if all(start in saved for saved in rounds):
+    common_round = resume_round(rounds, min_round)
+    if all(common_round in saved_rounds for saved_rounds in rounds):
         return {}
-    last = {rank: max(saved, default=0) for rank, saved in enumerate(rounds)}
-    return {rank: round for rank, round in last.items() if round != start}
+    newest_rounds = {rank: max(saved_rounds, default=0) for rank, saved_rounds in enumerate(rounds)}
+    return {rank: round for rank, round in newest_rounds.items() if round != common_round}
 
 
 def _check_origin(folder: Path, node: Node, arrays: Mapping[str, Any], plan: Plan | None) -> None:
-    """Raise ResultsError if a checkpoint is known to be of another run or rank."""
+    """Raise ResultsError if a checkpoint is known to belong to another run or rank."""
     rank = node.view.rank
     if "origin.rank" in arrays:
         if str(arrays["origin.rank"]) != str(rank):
@@ -366,7 +376,7 @@ def _check_origin(folder: Path, node: Node, arrays: Mapping[str, Any], plan: Pla
 
 
 def _identities(folder: Path, plan: Plan) -> Iterator[str]:
-    """Yield the digests under which a run has saved its states: a component may have gained a setting since."""
+    """Yield the digests under which a run may have saved its states; they change if a component gains a setting."""
     yield plan.run_identity
     settings = saved_settings(folder)
     from dmtl.results.earlier.digests import has_data, run_identity_as_stored
@@ -376,7 +386,7 @@ def _identities(folder: Path, plan: Plan) -> Iterator[str]:
         for start in (event for event in read_events(log)[0] if event["event"] == "start"):
             if "run" in start:
                 yield start["run"]
-            elif has_data(plan, inputs := str(start.get("identity")), folder):  # Another processor has hashed them.
+            elif has_data(plan, inputs := str(start.get("identity")), folder):  # Another processor hashed the data.
                 yield run_identity_as_stored(plan, settings, inputs)
 
 
@@ -388,41 +398,46 @@ def saved_settings(folder: Path) -> dict[str, Any]:
     if "rounds" not in settings:
         raise ResultsError(f"{folder}: its config.toml is incomplete. Start a new run.")
     settings = numbered(settings, folder / "config.toml")
-    # A run whose tasks divide their common rows together has stored that.
+    # A run whose tasks split their shared rows jointly has stored that setting, which overrides this default.
     return {"shared_rows": "apart", **settings} if settings["format"] >= FIRST_FORMAT_WITH_SHARED_ROWS else settings
 
 
 def check_same(folder: Path, plan: Plan) -> None:
     """Raise ResultsError if ``plan`` is not the run in that folder; it may have more rounds and not fewer."""
     config = plan.config
-    before = _add_later_defaults(load(saved_settings(folder)))
+    old_config = _add_later_defaults(load(saved_settings(folder)))
     if run_folder(config) != folder:
         raise ResultsError(
             f"--resume {folder}: a run resumes in its own folder, not in {run_folder(config)}. Leave out --out."
         )
-    if config.rounds < before.rounds:
-        raise ResultsError(f"--resume {folder}: that run has {before.rounds} rounds, and {config.rounds} were given.")
-    now, was = ({**identity(each), "ranks": each.ranks, "rounds": 0} for each in (config, before))
-    for key in {**was, **now}:
-        if now.get(key) != was.get(key):
+    if config.rounds < old_config.rounds:
+        raise ResultsError(
+            f"--resume {folder}: that run has {old_config.rounds} rounds, and {config.rounds} were given."
+        )
+    new_settings, old_settings = (
+        {**identity(version), "ranks": version.ranks, "rounds": 0} for version in (config, old_config)
+    )
+    for key in {**old_settings, **new_settings}:
+        if new_settings.get(key) != old_settings.get(key):
             raise ResultsError(
-                f"--resume {folder}: that run has {key} = {getattr(before, key)!r}, not {getattr(config, key)!r}. "
+                f"--resume {folder}: that run has {key} = {getattr(old_config, key)!r}, not {getattr(config, key)!r}. "
                 f"Leave it out, or start a new run at these models: --start-from {folder}."
             )
 
 
 def _add_later_defaults(config: Config) -> Config:
     """Return a stored configuration with the defaults of the settings that its components have gained since."""
-    given = {key: value for key, value in msgspec.to_builtins(config).items() if value is not None}
-    return load(map_specs(given, lambda kind, spec: describe(kind, make(kind, spec))) | {"format": FORMAT})
+    settings = {key: value for key, value in msgspec.to_builtins(config).items() if value is not None}
+    return load(map_specs(settings, lambda kind, spec: describe(kind, make(kind, spec))) | {"format": FORMAT})
 
 
 def check_identity(folder: Path, plan: Plan) -> None:
     """Raise ResultsError if data or graph have changed since the run began.
 
-    All ranks began with the same, so the first of their events is enough: each rank of a resumed run comes here.
+    All ranks began with the same data and graph, so only the first event is read. That matters because every rank of a
+    resumed run calls this function.
     """
     from dmtl.results.earlier.digests import has_data
 
-    if (stored := first_start(folder).get("identity")) and not has_data(plan, stored, folder):
+    if (stored_digest := first_start(folder).get("identity")) and not has_data(plan, stored_digest, folder):
         raise ResultsError(f"--resume {folder}: data or graph are not those of that run. Bring back the files it read.")

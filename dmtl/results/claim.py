@@ -1,4 +1,4 @@
-"""Which job writes into a run folder: of two that begin at once, one is refused.
+"""Decides which job may write into a run folder: of two jobs that begin at once, one is refused.
 
 Theory of operation
 -------------------
@@ -6,12 +6,12 @@ Locks do not work on every shared file system, and a crashed run must not keep o
 ``.start-0001``, ``.start-0002`` ... in its folder, which is created exclusively and holds a random number.
 
 1. Every rank reads the number of the last start, while no rank of its job has written anything (``last_start``).
-2. All ranks of the job try to create the file of the next one (``claim``). One process succeeds.
-3. They exchange their random numbers. The file then holds one of them, or that of another job, and each rank decides
-   the same from it (``check_claim``).
+2. All ranks of the job try to create the file of the next start (``claim``). One process succeeds.
+3. They exchange their random numbers. The file then holds one of them, or that of another job, and all ranks draw the
+   same conclusion from it (``check_claim``).
 
-These files stay, because a rank that is late may still look for them. A crashed run leaves its own as well, and the run
-that resumes or overwrites it takes the next number. If the older run is alive after all, it finds the file of its
+These files stay, because a rank that is late may still look for them. A crashed run leaves its file as well, and the
+run that resumes or overwrites it takes the next number. If the older run is alive after all, it finds the file of its
 successor at its next evaluation, and ends (``check_successor``).
 """
 
@@ -38,31 +38,31 @@ def last_start(folder: Path) -> int:
 
 
 def claim(folder: Path, number: int) -> int:
-    """Create the file of a start, unless it exists; return this process's random number."""
-    mine = secrets.randbits(62)
+    """Create the file of the start with this ``number``, unless it exists; return this process's random number."""
+    token = secrets.randbits(62)
     with writing(folder):
         if not folder.is_dir():
             make_folder(folder)
         with contextlib.suppress(FileExistsError), _path_of_start(folder, number).open("x") as file:
-            file.write(f"{mine}\n")
-    return mine
+            file.write(f"{token}\n")
+    return token
 
 
-def check_claim(folder: Path, number: int, ours: Collection[int]) -> int:
-    """Return the number in the file of a start: that of the process that has created it.
+def check_claim(folder: Path, number: int, job_tokens: Collection[int]) -> int:
+    """Return the random number in the file of a start, which is that of the process that created the file.
 
-    Raises ResultsError unless this job has; ``ours`` are the random numbers of all its ranks.
+    Raises ResultsError unless that process belongs to this job; ``job_tokens`` are the random numbers of all its ranks.
     """
     with writing(folder):
-        held = _path_of_start(folder, number).read_text("utf-8").strip()
-        if held not in map(str, ours):
+        stored_token = _path_of_start(folder, number).read_text("utf-8").strip()
+        if stored_token not in map(str, job_tokens):
             raise ResultsError(f"{folder}: another run has begun here at the same time. Give another --name or --out.")
         check_successor(folder, number)
-    return int(held)
+    return int(stored_token)
 
 
 def check_successor(folder: Path, number: int) -> None:
-    """Raise ResultsError if another run has overwritten or resumed the one that began as ``number``."""
+    """Raise ResultsError if another run has overwritten or resumed the run whose start has this ``number``."""
     if os.path.exists(f"{folder}/{_name(number + 1)}"):  # A Path would be too slow for every evaluation.
         raise ResultsError(f"{folder}: another run has overwritten or resumed this one, which ends here.")
 

@@ -1,4 +1,4 @@
-"""What a run has reached, in a sentence or two for the end of its output."""
+"""Summarises the result of a run in a few sentences for the end of its output."""
 
 from __future__ import annotations
 
@@ -29,17 +29,19 @@ from dmtl.results.report.reader import read_alone
 __all__ = ["Ending", "describe_errors", "describe_folder", "judge_losses", "read_ending"]
 
 MOST = 2**24
-"""bytes at either end of a file of events in which evaluations are looked for: those of some 20,000 ranks"""
+"""The number of bytes at either end of an event file that are searched for evaluations. It covers some 20,000 ranks."""
 MOST_FOLDERS = 100
-"""folders beside that of the run in which a run without cooperation is looked for"""
+"""The largest number of sibling folders that are searched for a run in which each rank learns alone."""
 _LOST = 1.02
-"""times the error of learning alone above which a run has lost to it"""
+"""A run counts as worse than learning alone if the ratio of their errors exceeds this."""
 
 Losses = Mapping[int, Any]
-"""honest rank -> its training loss"""
+"""Maps each honest rank to its training loss."""
 
 
 class _Errors(NamedTuple):
+    """The test errors of some ranks in one metric. Their text form is their mean."""
+
     metric: str
     values: list[float]
 
@@ -48,42 +50,42 @@ class _Errors(NamedTuple):
 
 
 class Ending(NamedTuple):
-    """Sentences on the honest ranks, each of which may be empty."""
+    """The closing sentences on the honest ranks of a run, each of which may be empty."""
 
     error: str = ""
-    """their mean test error"""
+    """The line with the mean test error."""
     risen: str = ""
-    """a warning if their training loss has risen much"""
+    """A warning if the training loss has risen much."""
     unconverged: str = ""
-    """a warning if it has still changed in the last third"""
+    """A warning if the training loss was still changing in the last third of the rounds."""
     sites: tuple[str, ...] = ()
-    """warnings on sites that were cut off or misled, or could not write their models"""
+    """Warnings on sites that were cut off or misled, or could not write their models."""
     alone: str = ""
-    """the error of their recorded baseline"""
+    """The line with the error of learning alone, which the ranks have recorded."""
     following: str = ""
-    """how far their networks followed the neighbours"""
+    """A clause on how far the ranks' neural networks followed their neighbours."""
     advice: str = ""
-    """what may help, if the run has not converged or has lost to learning alone"""
+    """The options that may help if the run has not converged or is worse than learning alone."""
     unpersonalised: str = ""
-    """the error of the method's own models, in a run that has personalised them"""
+    """The line with the error of the method's own models, in a run that has personalised them."""
     may_be_isolated: bool = False
-    """whether a rank has rejected all messages of its last round, so that it may have learnt alone"""
+    """Whether a rank has rejected all messages of its last round, so that it may have learnt alone."""
     falling: str = ""
-    """that the training losses were still falling, where that is no reason for a warning"""
+    """A note that the training losses were still falling, where that is no reason for a warning."""
     absent: str = ""
-    """that these sentences leave out the ranks of other hosts"""
+    """A note that these sentences leave out the ranks of other hosts."""
     log_loss: str = ""
-    """the same comparison for predicted probabilities, since error rates hardly differ if a class is rare"""
+    """The line that compares a classifier's log losses, since error rates hardly differ if a class is rare."""
 
     def list_figures(self) -> list[str]:
-        """Return the lines with the errors of the run and of what it is compared with."""
+        """Return the lines with the errors of the run and of its baselines."""
         return [text for text in (self.error, self.unpersonalised, self.alone, self.log_loss, self.absent) if text]
 
     def lines(self) -> list[tuple[str, bool]]:
-        """Return the closing lines of a run, each with whether it is a warning."""
+        """Return the closing lines of a run, each paired with a flag that is true for a warning."""
         warnings = [(text, True) for text in (self.risen or self.unconverged, *self.sites)]
         results = [(text, False) for text in (*self.list_figures(), self.following, self.advice)]
-        return [(text, warning) for text, warning in results + warnings if text]
+        return [(text, is_warning) for text, is_warning in results + warnings if text]
 
 
 def describe_folder(folder: Path) -> str:
@@ -92,66 +94,83 @@ def describe_folder(folder: Path) -> str:
 
 
 def read_ending(
-    folder: Path, ranks: int, byzantine: Collection[int], last_third: int = 0, judged: bool = True
+    folder: Path, ranks: int, byzantine: Collection[int], last_third: int = 0, should_judge_losses: bool = True
 ) -> Ending:
-    """Return what the files of a run say; losses should have converged from round ``last_third`` on, unless that is 0.
+    """Return the closing sentences of a run, from the files in its folder.
 
-    ``judged``: whether the method lowers the training loss, so that its course may be a reason for a warning.
+    The losses should have converged from round ``last_third`` on, unless that is 0. ``should_judge_losses`` says
+    whether the method lowers the training loss; only then can the course of the loss cause a warning.
     """
     config = read_settings(folder)
-    absent = find_absent_ranks(folder)
-    dead = _find_unfinished(folder, ranks).union(absent)
-    first, last = (_read_honest(folder, ranks, {*byzantine, *dead}, final) for final in (False, True))
-    # A method that has ended by itself says how near it came.
-    whole = any(line.get("round") == config.get("rounds") for line in last.values())
-    before = _read_honest(folder, ranks, byzantine, True, last_third or 2 * config["rounds"] // 3) if whole else {}
-    since = max((line["round"] for line in before.values() if isinstance(line.get("round"), int)), default=0)
-    losses = [{rank: line.get("loss") for rank, line in each.items()} for each in (first, before, last)]
-    alone, has_lost = _compare_with_alone(first, last)
+    absent_ranks = find_absent_ranks(folder)
+    unfinished_ranks = _find_unfinished(folder, ranks).union(absent_ranks)
+    first_evaluations, last_evaluations = (
+        _read_honest(folder, ranks, {*byzantine, *unfinished_ranks}, is_final) for is_final in (False, True)
+    )
+    # A method that has stopped early by itself reports how close it came to convergence.
+    has_run_all_rounds = any(event.get("round") == config.get("rounds") for event in last_evaluations.values())
+    earlier_evaluations = (
+        _read_honest(folder, ranks, byzantine, True, last_third or 2 * config["rounds"] // 3)
+        if has_run_all_rounds
+        else {}
+    )
+    earlier_round = max(
+        (event["round"] for event in earlier_evaluations.values() if isinstance(event.get("round"), int)), default=0
+    )
+    losses = [
+        {rank: event.get("loss") for rank, event in evaluations.items()}
+        for evaluations in (first_evaluations, earlier_evaluations, last_evaluations)
+    ]
+    alone_line, is_worse_than_alone = _compare_with_alone(first_evaluations, last_evaluations)
     ending = Ending()
-    if judged:
-        ending = judge_losses(config, losses[0], losses[1], losses[2], whole and bool(last_third), since)
+    if should_judge_losses:
+        ending = judge_losses(
+            config, losses[0], losses[1], losses[2], has_run_all_rounds and bool(last_third), earlier_round
+        )
     advice = ending.falling
-    if has_lost:
+    if is_worse_than_alone:
         start = first_start(folder)
         is_screened = start.get("defence") not in UNSCREENED
         is_directed = set(start.get("sources", ())) != set(start.get("targets", ()))
-        # Nothing can be said against a method that has not converged, but no number of rounds replaces a defence.
+        # A method that has not converged cannot be blamed yet, but no number of rounds replaces a defence.
         if (byzantine and not is_screened) or not (ending.falling or ending.unconverged):
             advice = advise_on_loss(config, bool(byzantine), is_screened, is_directed) or advice
-        elif not is_directed:  # That setting also converges in far fewer rounds.
+        elif not is_directed:  # A learnt strength also converges in far fewer rounds.
             advice = f"{advice} {advise_on_strength(config)}".strip()
-    others = [] if alone else _find_baselines(folder, config)
-    error, has_lost_to_other = _describe_error(_collect_errors(last), others, config, ranks, byzantine, dead)
-    if has_lost_to_other:
+    baseline_folders = [] if alone_line else _find_baselines(folder, config)
+    error_line, is_worse_than_baseline = _describe_error(
+        _collect_errors(last_evaluations), baseline_folders, config, ranks, byzantine, unfinished_ranks
+    )
+    if is_worse_than_baseline:
         advice = f"{advice} {advise_on_network(config)}".strip()
-    if successes := [line["backdoor_success"] for line in last.values() if "backdoor_success" in line]:
-        error += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
-    sites = site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
-    following, doubt = describe_following(line.get for line in last.values())
-    limited = describe_limited_tests(line.get(LIMITED_SHARE) for line in last.values())
+    if successes := [event["backdoor_success"] for event in last_evaluations.values() if "backdoor_success" in event]:
+        error_line += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
+    site_sentences = site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
+    following_clause, majority_warning = describe_following(event.get for event in last_evaluations.values())
+    limit_warning = describe_limited_tests(event.get(LIMITED_SHARE) for event in last_evaluations.values())
     return ending._replace(
-        error=error,
-        absent=_describe_absent(absent) if error or judged else "",
-        sites=tuple(filter(None, [*sites, doubt, limited])),
-        alone=alone,
-        following=following,
+        error=error_line,
+        absent=_describe_absent(absent_ranks) if error_line or should_judge_losses else "",
+        sites=tuple(filter(None, [*site_sentences, majority_warning, limit_warning])),
+        alone=alone_line,
+        following=following_clause,
         advice=advice,
-        unpersonalised=_describe_unpersonalised(last),
-        log_loss=_describe_log_loss(config, first, last),
-        may_be_isolated=any(map(_has_rejected_all, last.values())),
+        unpersonalised=_describe_unpersonalised(last_evaluations),
+        log_loss=_describe_log_loss(config, first_evaluations, last_evaluations),
+        may_be_isolated=any(map(_has_rejected_all, last_evaluations.values())),
     )
 
 
 def describe_errors(
-    config: Mapping[str, Any], ranks: int, byzantine: Collection[int], last: Mapping[int, Mapping[str, Any]]
+    config: Mapping[str, Any], ranks: int, byzantine: Collection[int], last_evaluations: Mapping[int, Mapping[str, Any]]
 ) -> list[str]:
-    """Return the lines with the test errors in the ``last`` evaluations of the honest ranks, without a folder."""
-    error, _ = _describe_error(_collect_errors(last), (), config, ranks, byzantine, set())
-    return Ending(error, unpersonalised=_describe_unpersonalised(last)).list_figures()
+    """Return the lines with the test errors in the last evaluations of the honest ranks, for a run without files."""
+    error_line, _ = _describe_error(_collect_errors(last_evaluations), (), config, ranks, byzantine, set())
+    return Ending(error_line, unpersonalised=_describe_unpersonalised(last_evaluations)).list_figures()
 
 
 def _describe_absent(ranks: list[int]) -> str:
+    """Return a note that the closing lines leave out these ranks, or an empty string if there are none."""
     return f"{describe_absent_ranks(ranks)}, which these lines leave out; for all ranks, {COPY_ADVICE}" if ranks else ""
 
 
@@ -160,132 +179,154 @@ def _has_rejected_all(evaluation: Mapping[str, Any]) -> bool:
     return isinstance(statuses, list) and bool(statuses) and all("rejected" in str(status) for status in statuses)
 
 
-def _describe_unpersonalised(last: Mapping[int, Mapping[str, Any]]) -> str:
-    metric = _collect_errors(last).metric
+def _describe_unpersonalised(last_evaluations: Mapping[int, Mapping[str, Any]]) -> str:
+    """Return the line with the mean test error before personalising, or an empty string if none was recorded."""
+    metric = _collect_errors(last_evaluations).metric
     key = f"method_{metric}"
-    errors = _collect_errors({rank: {metric: line[key]} for rank, line in last.items() if key in line})
+    errors = _collect_errors({rank: {metric: event[key]} for rank, event in last_evaluations.items() if key in event})
     return f"before personalising: {errors}" if errors.values else ""
 
 
-def _describe_log_loss(config: Mapping[str, Any], first: Mapping[int, Any], last: Mapping[int, Any]) -> str:
-    """Return a classifier's log loss, and those to compare it with that are known for the same ranks."""
+def _describe_log_loss(
+    config: Mapping[str, Any], first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]
+) -> str:
+    """Return a line with a classifier's log loss, also without personalising and alone if all ranks record these."""
     if (config.get("task") or {}).get("name") not in PROBABILISTIC_LOSSES:
         return ""
-    tested = {rank: line for rank, line in last.items() if "test_error" in line}
+    test_evaluations = {rank: event for rank, event in last_evaluations.items() if "test_error" in event}
     losses: dict[str, list[Any]] = {
-        "test log loss: {}": [line.get("test_loss") for line in tested.values()],
-        "; {} without personalising": [line.get("method_test_loss") for line in tested.values()],
-        "; {} alone": [read_alone(first.get(rank, {})).get("test_loss") for rank in tested],
+        "test log loss: {}": [event.get("test_loss") for event in test_evaluations.values()],
+        "; {} without personalising": [event.get("method_test_loss") for event in test_evaluations.values()],
+        "; {} alone": [read_alone(first_evaluations.get(rank, {})).get("test_loss") for rank in test_evaluations],
     }
     parts = [
-        phrase.format(_Errors("test_loss", values)) if values and all(isinstance(one, float) for one in values) else ""
+        phrase.format(_Errors("test_loss", values))
+        if values and all(isinstance(loss, float) for loss in values)
+        else ""
         for phrase, values in losses.items()
     ]
     return "".join(parts) if parts[0] else ""
 
 
 def judge_losses(
-    config: Mapping[str, Any], first: Losses, before: Losses, last: Losses, should_converge: bool, since: int = 0
+    config: Mapping[str, Any],
+    first_losses: Losses,
+    earlier_losses: Losses,
+    last_losses: Losses,
+    should_converge: bool,
+    earlier_round: int = 0,
 ) -> Ending:
-    """Return the warnings on losses at the start, before the last third and at the end.
+    """Return the warnings on the training losses at the start, before the last third of the rounds, and at the end.
 
-    ``should_converge``: whether they should have converged in the last third, because dmtl has chosen the length of
-    the run. ``since`` is the round of the losses ``before``, or 0 if the run has not reached its last round.
+    ``should_converge`` says whether the losses should have converged in the last third, because dmtl has chosen the
+    length of the run. ``earlier_round`` is the round of the ``earlier_losses``, or 0 if the run has not reached its
+    last round.
     """
-    if risen := describe_rise(config, _align_losses(first, last)):
-        return Ending(risen=risen)
-    losses = _align_losses(first, before, last)
-    is_judged = should_converge and not config.get("personalise")
-    if is_judged and (unconverged := describe_unconverged(config["rounds"], losses)):
-        return Ending(unconverged=unconverged)
-    # A stopping criterion speaks for itself, and the losses of streams and of trials are not comparable.
+    if rise_warning := describe_rise(config, _align_losses(first_losses, last_losses)):
+        return Ending(risen=rise_warning)
+    losses = _align_losses(first_losses, earlier_losses, last_losses)
+    should_warn = should_converge and not config.get("personalise")
+    if should_warn and (convergence_warning := describe_unconverged(config["rounds"], losses)):
+        return Ending(unconverged=convergence_warning)
+    # A stopping criterion reports on convergence itself, and the losses of streams and of trials are not comparable.
     is_comparable = should_converge or not any(map(config.get, ("stop", "stream", "tune")))
-    if not (since and is_comparable and find_trend(losses) < 0):
+    if not (earlier_round and is_comparable and find_trend(losses) < 0):
         return Ending()
     models = "before personalising, the models had" if config.get("personalise") else "the models have"
     change = describe_change(measure_change(losses))
-    falling = f"{models} {NOT_CONVERGED}: the losses {change} after round {since}. Try more --rounds."
-    return Ending(falling=falling)
+    falling_note = f"{models} {NOT_CONVERGED}: the losses {change} after round {earlier_round}. Try more --rounds."
+    return Ending(falling=falling_note)
 
 
 def _find_unfinished(folder: Path, ranks: int) -> set[int]:
-    """Return the ranks without a final state, in a run that has lost one: their last evaluation is no result."""
+    """Return the ranks without a final state, if the run has lost a rank. Their last evaluations are not results."""
     try:
         files = choose_files(folder)
         if not files.has_lost_rank:
             return set()
-        finished = files.results
+        result_files = files.results
     except (OSError, ResultsError):
         return set()
-    return {rank for rank in range(ranks) if f"rank-{rank:04d}.npz" not in finished}
+    return {rank for rank in range(ranks) if f"rank-{rank:04d}.npz" not in result_files}
 
 
 def _align_losses(*evaluations: Losses) -> list[Any]:
-    """Return the losses in some evaluations, of each rank that has all."""
-    by_rank = [tuple(each.get(rank) for each in evaluations) for rank in evaluations[0]]
-    return [losses for losses in by_rank if all(isinstance(loss, float) and isfinite(loss) for loss in losses)]
+    """Return a tuple with the losses in all ``evaluations`` for each rank that has a finite loss in all of them."""
+    losses_by_rank = [tuple(evaluation.get(rank) for evaluation in evaluations) for rank in evaluations[0]]
+    return [losses for losses in losses_by_rank if all(isinstance(loss, float) and isfinite(loss) for loss in losses)]
 
 
-def _compare_with_alone(first: Mapping[int, Any], last: Mapping[int, Any]) -> tuple[str, bool]:
-    """Return a line with the error of the baseline that the ranks have recorded, and whether the run has lost to it."""
-    recorded = {rank: alone for rank in last if (alone := read_alone(first.get(rank, {})))}
-    theirs = _collect_errors(recorded)
-    ours = _collect_errors({rank: last[rank] for rank in recorded})
-    if not theirs.values or (ours.metric, len(ours.values)) != (theirs.metric, len(theirs.values)):
+def _compare_with_alone(first_evaluations: Mapping[int, Any], last_evaluations: Mapping[int, Any]) -> tuple[str, bool]:
+    """Return a line with the error of learning alone that the ranks have recorded, and whether the run is worse."""
+    baselines = {
+        rank: baseline for rank in last_evaluations if (baseline := read_alone(first_evaluations.get(rank, {})))
+    }
+    baseline_errors = _collect_errors(baselines)
+    run_errors = _collect_errors({rank: last_evaluations[rank] for rank in baselines})
+    if not baseline_errors.values or (run_errors.metric, len(run_errors.values)) != (
+        baseline_errors.metric,
+        len(baseline_errors.values),
+    ):
         return "", False
-    text = f"learning alone: {theirs}"
-    if len(recorded) < len(_collect_errors(last).values):
-        text += f", on {len(recorded)} of these ranks, where this run has {ours}"
-    if sum(ours.values) <= _LOST * sum(theirs.values):
+    text = f"learning alone: {baseline_errors}"
+    if len(baselines) < len(_collect_errors(last_evaluations).values):
+        text += f", on {len(baselines)} of these ranks, where this run has {run_errors}"
+    if sum(run_errors.values) <= _LOST * sum(baseline_errors.values):
         return text, False
     return f"{text}; this run is worse than that.", True
 
 
 def _describe_error(
-    ours: _Errors,
-    others: Iterable[Path],
+    run_errors: _Errors,
+    baseline_folders: Iterable[Path],
     config: Mapping[str, Any],
     ranks: int,
     byzantine: Collection[int],
-    dead: set[int],
+    unfinished_ranks: set[int],
 ) -> tuple[str, bool]:
-    """Return the mean test error of the honest ranks, empty if it is not known, and whether it loses to another run.
+    """Return a line with the honest ranks' mean test error, and whether the run is worse than a baseline run.
 
-    With it comes what they reach alone, if there are ``others``: folders of such runs on the same data.
+    The line is empty if the error is unknown. ``baseline_folders`` are folders of runs on the same data in which each
+    rank learns alone. The line includes the error of the first comparable one, and fair baselines come first.
     """
-    if not ours.values:
+    if not run_errors.values:
         return "", False
-    honest = ranks - len(byzantine)
-    # Of very many ranks a part is read, and other machines may have disks of their own.
-    known = f"{len(ours.values)} of " if len(ours.values) < honest else ""
-    noun = "ranks" if honest > 1 else "rank"
-    who = f"{known}{honest} honest {noun}" if byzantine else f"{known}{honest} {noun}"
-    text = f"mean {name_metric(ours.metric)} of {who}"
+    honest_count = ranks - len(byzantine)
+    # Errors may be missing: only a part of very many ranks is read, and other machines may have their own disks.
+    count_prefix = f"{len(run_errors.values)} of " if len(run_errors.values) < honest_count else ""
+    noun = "ranks" if honest_count > 1 else "rank"
+    subject = f"{count_prefix}{honest_count} honest {noun}" if byzantine else f"{count_prefix}{honest_count} {noun}"
+    text = f"mean {name_metric(run_errors.metric)} of {subject}"
     if config.get("test_set") == "common":
         text += " on the common test set"
     if learns_alone(config):
-        return f"{text}, each alone: {ours}", False
-    text += f": {ours}"
-    for other in sorted(others, key=lambda path: better_baseline(read_settings(path), config)):
-        last = _read_honest(other, ranks, {*byzantine, *dead}, final=True)
-        theirs = _collect_errors(last)
-        if (theirs.metric, len(theirs.values)) == (ours.metric, len(ours.values)) and has_ended(other, last):
-            better = better_baseline(read_settings(other), config)
-            text += f"; each alone: {theirs} ({other})"
-            has_lost = sum(ours.values) > _LOST * sum(theirs.values)
-            return f"{text}; a fairer baseline is {better}" if better else text, has_lost
+        return f"{text}, each alone: {run_errors}", False
+    text += f": {run_errors}"
+    for folder in sorted(baseline_folders, key=lambda path: better_baseline(read_settings(path), config)):
+        last_evaluations = _read_honest(folder, ranks, {*byzantine, *unfinished_ranks}, final=True)
+        baseline_errors = _collect_errors(last_evaluations)
+        if (baseline_errors.metric, len(baseline_errors.values)) == (
+            run_errors.metric,
+            len(run_errors.values),
+        ) and has_ended(folder, last_evaluations):
+            fairer_options = better_baseline(read_settings(folder), config)
+            text += f"; each alone: {baseline_errors} ({folder})"
+            is_worse = sum(run_errors.values) > _LOST * sum(baseline_errors.values)
+            return f"{text}; a fairer baseline is {fairer_options}" if fairer_options else text, is_worse
     return text, False
 
 
 def _find_baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
-    """Yield the folders of runs without cooperation beside ``folder``, on the same test rows."""
+    """Yield the sibling folders of ``folder`` with runs in which each rank learns alone, on the same test rows."""
     for path in sorted(folder.parent.glob("*/config.toml"))[:MOST_FOLDERS]:
         try:
             settings = read_settings(path.parent)
         except NewerFormatError:  # A folder beside this one is no reason to fail.
             continue
-        same = all(get_test_setting(settings, key) == get_test_setting(config, key) for key in TEST_SETTINGS)
-        if same and learns_alone(settings) and _identify_order(settings) == _identify_order(config):
+        has_same_test_rows = all(
+            get_test_setting(settings, key) == get_test_setting(config, key) for key in TEST_SETTINGS
+        )
+        if has_same_test_rows and learns_alone(settings) and _identify_order(settings) == _identify_order(config):
             yield path.parent
 
 
@@ -298,33 +339,37 @@ def _identify_order(config: Mapping[str, Any]) -> object:
 
 def _collect_errors(evaluations: Mapping[int, Mapping[str, Any]]) -> _Errors:
     """Return the test errors in these evaluations, one of each rank."""
-    lines = evaluations.values()
-    metric = next((name for name in METRICS if any(name in line for line in lines)), "")
-    values = [line[metric] for line in lines if metric in line]
+    events = evaluations.values()
+    metric = next((name for name in METRICS if any(name in event for event in events)), "")
+    values = [event[metric] for event in events if metric in event]
     return _Errors(metric, [float("nan") if value is None else float(value) for value in values])
 
 
 def _read_honest(
-    folder: Path, ranks: int, byzantine: Collection[int], final: bool, until: float = inf
+    folder: Path, ranks: int, byzantine: Collection[int], final: bool, max_round: float = inf
 ) -> dict[int, dict[str, Any]]:
-    """Return the ``final`` evaluation of each honest rank ``until`` a round, or that of round 0; none on errors."""
+    """Return one evaluation of each honest rank, or an empty dictionary if the files cannot be read.
+
+    If ``final`` is true, this is the rank's last evaluation up to round ``max_round``, and otherwise that of round 0.
+    """
     evaluations: dict[int, dict[str, Any]] = {}
     try:
         for path, rank in choose_files(folder).events.items():
-            for whose, line in _read_evaluations(path, rank, ranks, final, until).items():
+            for event_rank, event in _read_evaluations(path, rank, ranks, final, max_round).items():
                 # A rank that has resumed on another host has evaluations in several files.
-                is_latest = (line.get("time") or 0) >= (evaluations.get(whose, {}).get("time") or 0)
-                if is_latest and (final or line.get("round") == 0):
-                    evaluations[whose] = line
+                is_latest = (event.get("time") or 0) >= (evaluations.get(event_rank, {}).get("time") or 0)
+                if is_latest and (final or event.get("round") == 0):
+                    evaluations[event_rank] = event
     except (OSError, ResultsError):
         return {}
-    return {rank: line for rank, line in sorted(evaluations.items()) if rank not in byzantine}
+    return {rank: event for rank, event in sorted(evaluations.items()) if rank not in byzantine}
 
 
-def _read_evaluations(path: Path, rank: int, ranks: int, final: bool, until: float) -> dict[int, dict[str, Any]]:
-    """Return the ``final`` or else the first evaluation of each rank in the file of one ``rank``, or of a host: -1.
+def _read_evaluations(path: Path, rank: int, ranks: int, final: bool, max_round: float) -> dict[int, dict[str, Any]]:
+    """Return the first evaluation of each rank in an event file, or the last one up to ``max_round`` if ``final``.
 
-    The first comes with the baseline of the rank's start.
+    ``rank`` is the rank that wrote the file, or -1 for the file of a host. A first evaluation includes, under the key
+    'alone', the baseline from the rank's 'start' event.
     """
     with open_regular(path, LARGEST_EVENTS) as file:
         file.seek(max(0, file.seek(0, 2) - MOST) if final else 0)
@@ -334,11 +379,16 @@ def _read_evaluations(path: Path, rank: int, ranks: int, final: bool, until: flo
     for line in reversed(lines) if final else lines:
         if len(evaluations) == (ranks if rank < 0 else 1):
             break
-        whose = owner(line) if rank < 0 else rank
+        event_rank = owner(line) if rank < 0 else rank
         if not final and b'"alone": ' in line and (start := parse_event(line)):
-            baselines[whose] = start.get("alone")
-        if whose not in evaluations and whose >= 0 and b'"event": "round"' in line and (event := parse_event(line)):
+            baselines[event_rank] = start.get("alone")
+        if (
+            event_rank not in evaluations
+            and event_rank >= 0
+            and b'"event": "round"' in line
+            and (event := parse_event(line))
+        ):
             round = event.get("round")
-            if not (isinstance(round, int) and round > until):
-                evaluations[whose] = event | {"alone": baselines.get(whose, {})}
+            if not (isinstance(round, int) and round > max_round):
+                evaluations[event_rank] = event | {"alone": baselines.get(event_rank, {})}
     return evaluations

@@ -1,9 +1,9 @@
-"""The only reader of the files in a run folder, for report, watch and resume. ``choose_files`` says which they are.
+"""The only reader of the files in a run folder, for report, watch and resume. ``choose_files`` selects the files.
 
-Somebody else may have made the folder, and a crash may have damaged it. So every file is checked before it is believed:
-it is a regular file of bounded size; its values have the types that are expected; an array takes no more memory than
-its file has bytes; and no number of ranks is much larger than that of the files. What fails is left out, and the caller
-reports it as missing or incomplete.
+Somebody else may have made the folder, and a crash may have damaged it. So every file is checked before it is used: it
+is a regular file of bounded size; its values have the expected types; an array takes no more memory than its file has
+bytes; and no number of ranks is much larger than the number of files. Anything that fails a check is left out, and the
+caller reports it as missing or incomplete.
 """
 
 from __future__ import annotations
@@ -48,17 +48,17 @@ __all__ = [
 ]
 
 MISSING = 10_000
-"""ranks without a file beyond which a number of ranks is not believed"""
+"""A stored number of ranks is ignored if it implies more ranks without a file than this."""
 LARGEST_CONFIG = 2**20
 DEEPEST = 8
-"""tables and lists inside each other in a configuration"""
+"""The largest depth to which tables and lists may be nested in a configuration."""
 _ZIP_END = 22
-"""Bytes of the last record of a zip archive, which has the number of its members."""
+"""The size of the last record of a zip archive, which has the number of its members."""
 
 _OWNER = re.compile(rb'{"rank": (\d{1,9}), "event": ')
-"""how each line of a host's file begins"""
+"""The beginning of each line in a host's event file."""
 _KINDS_OF_BYTES = re.sub(rb"\d", b"0", re.sub(rb"[^\d.]", b" ", bytes(range(256))))
-"""Turns digits into 0, keeps the point, and blanks all else."""
+"""A table for ``bytes.translate`` that turns digits into 0, keeps the point, and turns all other bytes into spaces."""
 _HUGE_INTEGER = b" " + b"0" * 19
 
 Count = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
@@ -66,7 +66,7 @@ Numbers = list[float | None]
 
 
 class Event(msgspec.Struct):
-    """The types of what an event may have; further values of an evaluation are numbers."""
+    """The expected types of an event's fields. Any further values of an evaluation are numbers."""
 
     event: str
     rank: Count | None = None
@@ -93,13 +93,13 @@ class Event(msgspec.Struct):
 
 
 class NamedSpec(msgspec.Struct):
-    """A spec; its settings may be anything."""
+    """The stored spec of a component, of which only the name is checked."""
 
     name: str
 
 
 class Group(msgspec.Struct):
-    """Byzantine ranks."""
+    """The stored settings of a group of Byzantine ranks."""
 
     ranks: list[Count] = []
     attack: NamedSpec | None = None
@@ -107,7 +107,7 @@ class Group(msgspec.Struct):
 
 
 class Settings(msgspec.Struct):
-    """The types of the settings that are shown."""
+    """The expected types of the settings that reports show."""
 
     format: Annotated[int, msgspec.Meta(ge=1)] = 1
     name: str = ""
@@ -123,7 +123,7 @@ class Settings(msgspec.Struct):
 
 
 def read_config(folder: Path) -> dict[str, Any]:
-    """Return the contents of config.toml; empty if it is missing, incomplete or no configuration.
+    """Return the contents of config.toml, or an empty dictionary if it is missing, incomplete or invalid.
 
     Raises NewerFormatError for a run of a later release.
     """
@@ -140,13 +140,13 @@ def read_config(folder: Path) -> dict[str, Any]:
 
 
 def read_settings(folder: Path) -> dict[str, Any]:
-    """Return what ``read_config`` does, with the settings that its format did not have: to compare runs."""
+    """Return ``read_config(folder)`` with defaults for the settings that its format lacked, so runs can be compared."""
     config = read_config(folder)
     return config and completed(numbered(config), format_of(config))
 
 
 def _is_flat(value: Any, depth: int) -> bool:
-    """Return whether at most ``depth`` tables and lists are inside each other."""
+    """Return whether tables and lists are nested at most ``depth`` levels deep in ``value``."""
     if not isinstance(value, dict | list):
         return True
     parts = value.values() if isinstance(value, dict) else value
@@ -154,10 +154,10 @@ def _is_flat(value: Any, depth: int) -> bool:
 
 
 class Log(NamedTuple):
-    """The lines of one rank."""
+    """The unparsed event lines of one rank."""
 
     source: Path
-    """file with the first of them"""
+    """The file that has the first of the lines."""
     lines: list[bytes]
 
 
@@ -171,71 +171,84 @@ def open_run(folder: Path) -> ChosenFiles:
 
 
 def list_ranks(folder: Path) -> dict[int, Log]:
-    """Return the lines of each rank of the run's latest start, ascending; raise ResultsError without such a folder."""
+    """Return the log of each rank of the run's latest start, in ascending order of rank.
+
+    Raises ResultsError if there is no such folder.
+    """
     return read_logs(open_run(folder))
 
 
 def read_logs(files: ChosenFiles, with_outdated: bool = False) -> dict[int, Log]:
-    """Return the lines of each rank, ascending. Outdated ranks have only lines from before the run last resumed."""
+    """Return each rank's log, in ascending order. An outdated rank has only lines from before the run last resumed."""
     logs = dict[int, Log]()
-    for path, whose in files.events.items():
-        if whose >= 0:
-            logs[whose] = Log(path, [])
+    for path, file_rank in files.events.items():
+        if file_rank >= 0:
+            logs[file_rank] = Log(path, [])
         for line in _lines(path):
-            rank = owner(line) if whose < 0 else whose
+            rank = owner(line) if file_rank < 0 else file_rank
             if rank not in logs:
                 logs[rank] = Log(path, [])
             logs[rank].lines.append(line)
-    outdated = () if with_outdated else set(files.outdated_ranks)
-    return {rank: log for rank, log in sorted(logs.items()) if 0 <= rank < len(logs) + MISSING and rank not in outdated}
+    outdated_ranks = () if with_outdated else set(files.outdated_ranks)
+    return {
+        rank: log
+        for rank, log in sorted(logs.items())
+        if 0 <= rank < len(logs) + MISSING and rank not in outdated_ranks
+    }
 
 
 def first_start(folder: Path) -> dict[str, Any]:
-    """Return the first event with which a rank has started, and read no further; empty if there is none."""
+    """Return the first 'start' event in a folder without reading further, or an empty dictionary if there is none."""
     events = (parse_event(line) for path in open_run(folder).events for line in _lines(path))
     return next((event for event in events if event and event["event"] == "start"), {})
 
 
 def owner(line: bytes) -> int:
-    """Return the rank of a line in a host's file; -1 for one that was cut off."""
+    """Return the rank that wrote a line of a host's file, or -1 if the line is truncated."""
     match = _OWNER.match(line)
     return int(match[1]) if match else -1
 
 
-def run_size(config: Mapping[str, Any], files: Collection[int]) -> int:
+def run_size(config: Mapping[str, Any], ranks_with_files: Collection[int]) -> int:
     """Return the number of ranks, from the configuration and the ranks that have files."""
-    claimed = int(config.get("ranks", 0))
-    return max(claimed if claimed <= len(files) + MISSING else 0, 1 + max(files, default=-1))
+    stored_count = int(config.get("ranks", 0))
+    return max(
+        stored_count if stored_count <= len(ranks_with_files) + MISSING else 0, 1 + max(ranks_with_files, default=-1)
+    )
 
 
 def read_events(log: Log) -> tuple[list[dict[str, Any]], int]:
-    """Return the events of a rank, in the order of its starts, and the number of lines that hold none.
+    """Return the events of a rank, in the order of its starts, and the number of lines that hold no event.
 
-    A rank that resumes reads no earlier event and counts the seconds from its new start. Those before are added here.
+    A rank that resumes reads no earlier event and counts the seconds from its new start. This function adds the seconds
+    of the earlier starts.
     """
-    parsed = [parse_event(line) for line in log.lines]
-    events = [event for event in parsed if event is not None]
-    # A rank may have gone on upon another host, whose file may come first.
-    starts = [number for number, event in enumerate(events) if event["event"] == "start"]
-    parts = [events[first:end] for first, end in pairwise([0, *starts, len(events)])]
-    ordered = sorted(parts, key=lambda part: float(part[0].get("time") or 0) if part else 0)
-    whole = list[dict[str, Any]]()
-    for part in ordered:
-        before = _seconds_before(part[0], whole) if part else 0.0
-        whole += [{**event, "seconds": event["seconds"] + before} if event.get("seconds") else event for event in part]
-    return whole, len(parsed) - len(events)
+    parsed_lines = [parse_event(line) for line in log.lines]
+    events = [event for event in parsed_lines if event is not None]
+    # A rank may have resumed on another host, whose file may come first.
+    starts = [index for index, event in enumerate(events) if event["event"] == "start"]
+    segments = [events[first:end] for first, end in pairwise([0, *starts, len(events)])]
+    sorted_segments = sorted(segments, key=lambda segment: float(segment[0].get("time") or 0) if segment else 0)
+    all_events = list[dict[str, Any]]()
+    for segment in sorted_segments:
+        earlier_seconds = _seconds_before(segment[0], all_events) if segment else 0.0
+        all_events += [
+            {**event, "seconds": event["seconds"] + earlier_seconds} if event.get("seconds") else event
+            for event in segment
+        ]
+    return all_events, len(parsed_lines) - len(events)
 
 
 def _seconds_before(start: Mapping[str, Any], events: Sequence[Mapping[str, Any]]) -> float:
     """Return the seconds that a rank had run for before a start, at the last evaluation up to the resumed round."""
-    if start.get("resumed") is None or start.get("seconds") is None:  # A log without them has the total in each event.
+    if start.get("resumed") is None or start.get("seconds") is None:  # Otherwise each event has the total already.
         return 0.0
-    known = [event for event in events if event["event"] == "round" and event["round"] <= start["resumed"]]
-    return float(known[-1].get("seconds") or 0.0) if known else 0.0
+    evaluations = [event for event in events if event["event"] == "round" and event["round"] <= start["resumed"]]
+    return float(evaluations[-1].get("seconds") or 0.0) if evaluations else 0.0
 
 
 def _lines(path: Path) -> Iterator[bytes]:
-    """Yield the lines of a file that are not empty; one that is too long in parts, which hold no event."""
+    """Yield the non-empty lines of a file. A line that is too long is yielded in parts, which are not valid events."""
     try:
         with open_regular(path, LARGEST_EVENTS) as file:
             while line := file.readline(LONGEST_LINE):
@@ -246,20 +259,20 @@ def _lines(path: Path) -> Iterator[bytes]:
 
 
 def parse_event(line: bytes) -> dict[str, Any] | None:
-    """Return the event in a line, with the keys of this version; None if there is none."""
+    """Return the event in a line, with the keys of this version, or None if the line holds no valid event."""
     try:
-        parsed = _parse_json(line)
-        if not isinstance(parsed, dict):
+        json_object = _parse_json(line)
+        if not isinstance(json_object, dict):
             return None
-        event = upgraded_event(parsed)
-        known = msgspec.convert(event, Event)
+        event = upgraded_event(json_object)
+        typed_event = msgspec.convert(event, Event)
     except (ValueError, RecursionError, msgspec.ValidationError):
         return None
-    return event if known.event != "round" or known.round is not None else None
+    return event if typed_event.event != "round" or typed_event.round is not None else None
 
 
 def _parse_json(line: bytes) -> Any:
-    """Parse a line. The slower parser takes those with huge whole numbers, NaN or invalid characters."""
+    """Parse a line of JSON. The slower standard parser handles lines with huge integers, NaN or invalid characters."""
     if _HUGE_INTEGER not in line.translate(_KINDS_OF_BYTES):
         with suppress(ValueError, msgspec.DecodeError):
             return msgspec.json.decode(line)
@@ -267,15 +280,16 @@ def _parse_json(line: bytes) -> Any:
 
 
 def _parse_integer(digits: str) -> int | float:
-    """Return a whole number; one of more than 64 bits as a float, which no later sum can overflow."""
+    """Return an integer, or a float if it may need more than 64 bits, so that no later sum can overflow."""
     return int(digits) if len(digits) < 19 else float(digits)
 
 
 def read_arrays(location: Place | None, names: Collection[str] | None = None, most: int = LARGEST) -> dict[str, Any]:
-    """Return the arrays of an npz file, or those with ``names``; none if it is missing, incomplete or damaged.
+    """Return the arrays of an npz file, or only those with the given ``names``.
 
-    One of more than ``most`` bytes counts as damaged, and so does one with compressed arrays: dmtl writes none, and
-    they may take a thousand times the memory.
+    The result is empty if the file is missing, incomplete or damaged. A file of more than ``most`` bytes counts as
+    damaged. So does a file with compressed arrays, because dmtl writes none, and they may take a thousand times the
+    memory.
     """
     try:
         if location is None:
@@ -290,21 +304,25 @@ def read_arrays(location: Place | None, names: Collection[str] | None = None, mo
                 return {}
             if sum(member.file_size for member in members) > len(content) or archive.testzip():
                 return {}
-            keys = {str(member.filename).removesuffix(".npy"): member for member in members}
-            if len(keys) < len(members):  # A damaged name may be that of another array.
+            members_by_key = {str(member.filename).removesuffix(".npy"): member for member in members}
+            if len(members_by_key) < len(members):  # A damaged name may be that of another array.
                 return {}
-            return {key: _parse_array(archive.read(keys[key])) for key in keys if names is None or key in names}
+            return {
+                key: _parse_array(archive.read(members_by_key[key]))
+                for key in members_by_key
+                if names is None or key in names
+            }
     except Exception:  # A damaged archive raises many kinds of errors.
         return {}
 
 
 def _parse_array(content: bytes) -> Any:
-    """Return the array in the content of an npy file; raise an error if it is shorter than it says."""
+    """Return the array in the content of an npy file; raise an error if the content is shorter than its header says."""
     file = BytesIO(content)
     read_header = npy.read_array_header_1_0 if npy.read_magic(file) == (1, 0) else npy.read_array_header_2_0
-    shape, by_columns, dtype = read_header(file)
+    shape, is_fortran_order, dtype = read_header(file)
     if dtype.hasobject:
         raise ValueError("objects are not loaded")
     count = math.prod(shape)
-    flat = np.frombuffer(content, dtype, count, file.tell()) if count else np.empty(0, dtype)
-    return flat.reshape(shape, order="F" if by_columns else "C").copy(order="K")
+    values = np.frombuffer(content, dtype, count, file.tell()) if count else np.empty(0, dtype)
+    return values.reshape(shape, order="F" if is_fortran_order else "C").copy(order="K")

@@ -18,14 +18,14 @@ def final_members(
 ) -> Iterator[tuple[str, bytes]]:
     """Yield the name and the content of each node's state file and, if it has one, of its model file.
 
-    A fit has described its ``models`` already, by their tasks.
+    ``models`` maps task labels to the models that a fit has already built, if there are any.
     """
     for node, state in zip(nodes, states, strict=True):
         rank = node.view.rank
-        shortened = node.algorithm._shorten_final(state.model)
-        if shortened is None:
+        final_state = node.algorithm._shorten_final(state.model)
+        if final_state is None:
             continue
-        saved = checkpoint(state)._replace(model=shortened)
-        yield f"rank-{rank:04d}.npz", pack_state(saved, Origin(plan.run_identity, state.view.rank))
-        if model := pack_model(plan, node, state, models.get(plan.label(rank)) if models else None):
-            yield f"rank-{rank:04d}.safetensors", model
+        final_checkpoint = checkpoint(state)._replace(model=final_state)
+        yield f"rank-{rank:04d}.npz", pack_state(final_checkpoint, Origin(plan.run_identity, state.view.rank))
+        if model_bytes := pack_model(plan, node, state, models.get(plan.label(rank)) if models else None):
+            yield f"rank-{rank:04d}.safetensors", model_bytes

@@ -51,13 +51,13 @@ __all__ = [
 
 ANSWERS = ".answers"
 CONTACTS = ".contacts"
-"""end of the name of a host's file with the keys and contacts of its ranks"""
+"""The end of the name of a host's file with the keys and addresses of its ranks."""
 PRIVATE = 0o600
-"""mode of files with keys, or with statistics of other sites"""
+"""The permissions of files with keys, or with statistics of other sites."""
 
 
 def run_folder(config: Config) -> Path:
-    """Return the folder of a run: a function of its configuration, so that ranks need not agree on it."""
+    """Return the folder of a run. It depends only on the configuration, so the ranks need not communicate about it."""
     return Path(config.out).expanduser() if config.out else Path("runs") / f"{config.name}-{digest(config)[:8]}"
 
 
@@ -67,26 +67,31 @@ def check_free(config: Config) -> Path:
     if folder.exists() and not folder.is_dir():
         raise ResultsError(f"{folder} is a file, and results need a folder. " + advise("out", None, "Give another {}."))
     # A loop of the user's own may have saved before its first exchange.
-    if not config.overwrite and folder.is_dir() and any(not at.name.startswith("saved-") for at in folder.iterdir()):
+    if (
+        not config.overwrite
+        and folder.is_dir()
+        and any(not path.name.startswith("saved-") for path in folder.iterdir())
+    ):
         advice = advise("overwrite", True, "Give {}") + advise("out", None, ", or another {}.")
         raise ResultsError(f"{folder} has results already. " + advice)
     return folder
 
 
-def prepare(plan: Plan, run: int, answers: bytes = b"") -> Path:
-    """Make the folder, write what is the same for all ranks, and delete the files of runs before ``run``.
+def prepare(plan: Plan, run_number: int, answers: bytes = b"") -> Path:
+    """Make the run folder, write the files that all ranks share, and delete the files of earlier runs.
 
-    ``run`` 0: it resumes. One rank does so for all that share the folder; several may do it at once.
-    ``answers`` are those of ``Plan.answers``, for ranks that return.
+    ``run_number`` is the number of this run in the names of the folder's files, or 0 if the run resumes. One rank calls
+    this for all ranks that share the folder, and several may call it at once. ``answers`` is ``Plan.answers``, which is
+    stored for ranks that rejoin.
     """
     folder = run_folder(plan.config)
     with writing(folder):
         make_folder(folder)
-        remove_old(folder, run)
-        for stale in (folder / ".stopped", *folder.glob(f".*{CONTACTS}")):  # Each start has keys of its own.
-            stale.unlink(missing_ok=True)
-        earlier = {} if run or true_format(plan.config) == FORMAT else read_config(folder)
-        for name, text in _common_files(plan, earlier):
+        remove_old(folder, run_number)
+        for stale_file in (folder / ".stopped", *folder.glob(f".*{CONTACTS}")):  # Each start has keys of its own.
+            stale_file.unlink(missing_ok=True)
+        earlier_settings = {} if run_number or true_format(plan.config) == FORMAT else read_config(folder)
+        for name, text in _common_files(plan, earlier_settings):
             with replacing(folder / name) as file:
                 file.write(text.encode())
         if answers:
@@ -98,7 +103,7 @@ def prepare(plan: Plan, run: int, answers: bytes = b"") -> Path:
 
 
 def read_answers(folder: Path) -> bytes:
-    """Return what the ranks of a run told each other before round 0; empty if no rank can return to it."""
+    """Return the data that the ranks exchanged before round 0, or empty bytes if no rank can rejoin the run."""
     try:
         with open_regular(folder / ANSWERS, 2**30) as file:
             return file.read()
@@ -106,15 +111,20 @@ def read_answers(folder: Path) -> bytes:
         return b""
 
 
-def _common_files(plan: Plan, earlier: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield name and text of the files to write; ``earlier`` are the settings of a resumed run of an earlier format."""
-    if not earlier:
+def _common_files(plan: Plan, earlier_settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield the name and the text of each file that all ranks share.
+
+    ``earlier_settings`` has the stored settings of a resumed run of an earlier format, and is empty for any other run.
+    """
+    if not earlier_settings:
         yield "config.toml", sign(to_toml(plan.config))
         yield "graph.json", json.dumps({**plan.topology.node_links, "format": FORMAT}, default=str)
-    elif changed := resumed(earlier, msgspec.to_builtins(load(earlier)), msgspec.to_builtins(plan.config)):
+    elif updated_settings := resumed(
+        earlier_settings, msgspec.to_builtins(load(earlier_settings)), msgspec.to_builtins(plan.config)
+    ):
         import tomli_w
 
-        yield "config.toml", sign(tomli_w.dumps(changed))
+        yield "config.toml", sign(tomli_w.dumps(updated_settings))
 
 
 @contextlib.contextmanager
@@ -133,26 +143,26 @@ def replacing(path: Path, mode: int = 0o666) -> Iterator[IO[bytes]]:
     """Open a temporary file that replaces ``path`` at the end, with the permissions of ``mode`` at most.
 
     So ``path`` is never incomplete, neither after a crash nor where several ranks write it at once. Content and name
-    are on the disk when the block has ended: older files may go then.
+    are on the disk when the block has ended, so older files may be deleted then.
     """
-    # No process id: ranks in containers, or on other machines, may have the same one.
-    temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
+    # The name has no process id, because ranks in containers, or on other machines, may have the same one.
+    temporary_path = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
     try:
-        # Two objects, because the caller may close its own.
-        with open(temporary, "xb", buffering=0, opener=lambda name, flags: os.open(name, flags, mode)) as kept:
-            with open(kept.fileno(), "wb", closefd=False) as file:
+        # There are two file objects, because the caller may close its own.
+        with open(temporary_path, "xb", buffering=0, opener=lambda name, flags: os.open(name, flags, mode)) as raw_file:
+            with open(raw_file.fileno(), "wb", closefd=False) as file:
                 yield file
-            sync(kept.fileno())
-        temporary.replace(path)
+            sync(raw_file.fileno())
+        temporary_path.replace(path)
         sync_path(path.parent)
     finally:
-        temporary.unlink(missing_ok=True)
+        temporary_path.unlink(missing_ok=True)
 
 
 def is_first(folder: Path, name: str) -> bool:
-    """Return whether this process is the first to ask for ``name``, so that one rank prints for all without a message.
+    """Create the marker file ``name``, and return whether this process was the first to do so.
 
-    Where the ranks share no folder, one of each host does.
+    This lets one rank print for all without any message. If the ranks share no folder, one rank of each host is first.
     """
     try:
         os.close(os.open(folder / name, os.O_CREAT | os.O_EXCL))
@@ -162,7 +172,7 @@ def is_first(folder: Path, name: str) -> bool:
 
 
 def environment() -> dict[str, Any]:
-    """Return what results may depend on beside the configuration: versions, host, MPI library, threads."""
+    """Return the facts beside the configuration that results may depend on: versions, host, MPI library, threads."""
     job = {key: os.environ[key] for key in ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", EXPERIMENT) if key in os.environ}
     threads = {key: os.environ.get(key, "") for key in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS")}
     process = {"host": socket.gethostname(), "pid": os.getpid()}
@@ -210,15 +220,15 @@ class EventLog:
 
 
 def installed_version(name: str) -> str:
-    """Return the version of an installed package; empty if it is not installed."""
+    """Return the version of a package, or an empty string if it is not installed."""
     return _versions().get(name.lower().replace("-", "_"), "")
 
 
 @cache
 def _versions() -> dict[str, str]:
-    """Return name -> version of all installed packages, from the names of their folders ``name-version.dist-info``.
+    """Return the version of each installed package by name, from the folder names ``name-version.dist-info``.
 
-    ``importlib.metadata`` would read a file of each on every rank.
+    ``importlib.metadata`` would read a file of each package on every rank.
     """
     versions: dict[str, str] = {}
     for directory in sys.path:
@@ -237,7 +247,7 @@ def _mpi_library() -> str:
 
 
 def json_value(value: Any) -> Any:
-    """Return arrays as lists, numpy numbers as numbers, NaN and infinity as None."""
+    """Return a value in JSON's types: arrays as lists, numpy numbers as numbers, and NaN and infinity as None."""
     if isinstance(value, float):  # This is the most frequent case.
         return value if isfinite(value) else None
     if isinstance(value, str | int):
@@ -246,7 +256,7 @@ def json_value(value: Any) -> Any:
         value = value.tolist()
         return json_value(value) if isinstance(value, float | list) else value
     if isinstance(value, dict):
-        return {str(key): json_value(inner) for key, inner in value.items()}
+        return {str(key): json_value(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [json_value(inner) for inner in value]
+        return [json_value(item) for item in value]
     return value

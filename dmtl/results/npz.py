@@ -1,7 +1,7 @@
-"""The content of an npz file, written directly where its arrays are small.
+"""Builds the content of an npz file, and bypasses ``np.savez`` if the arrays are small.
 
-``np.savez`` takes 40 microseconds for each array, however short: more than all rounds of a batched node. The headers
-of an array are the same on all nodes except for the checksum, so they are made once.
+``np.savez`` takes 40 microseconds for each array, however short, which is more than all rounds of a batched node take.
+The headers of an array are the same on all nodes except for the checksum, so they are made once.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from numpy.typing import NDArray
 __all__ = ["npz_bytes"]
 
 _SMALL = 2**20
-"""bytes of all arrays up to which the time is that of Python; such an archive needs no fields of 64 bits"""
+"""The largest total size that is written directly. Up to it Python's overhead dominates, and ZIP64 is not needed."""
 _MOST = 2**12
-"""arrays, likewise"""
+"""The largest number of arrays that are written directly, for the same reasons."""
 
 # The records of PKWARE's APPNOTE.TXT, sections 4.3.7, 4.3.12 and 4.3.16.
 _ENTRY = Struct("<5H3L2H")
-"""version, flags, method, time, date, checksum, both sizes, lengths of the name and of the extra field"""
+"""The fields are version, flags, method, time, date, checksum, both sizes, and the lengths of name and extra field."""
 _LOCATION = Struct("<3H2L")
-"""length of the comment, disk, both kinds of attributes, offset of the local header"""
+"""The fields are the length of the comment, the disk, both kinds of attributes, and the offset of the local header."""
 _END = Struct("<4s4H2LH")
 _VERSION = 20
 _UTF8 = 1 << 11
@@ -39,7 +39,7 @@ _CENTRAL = b"PK\x01\x02\x14\x03"
 
 
 def npz_bytes(arrays: Mapping[str, NDArray[Any]]) -> bytes:
-    """Return what ``np.load`` reads as these arrays, without compression."""
+    """Return the content of an uncompressed npz file with these arrays, which ``np.load`` can read."""
     values = arrays.values()
     is_large = len(values) > _MOST or sum([array.nbytes for array in values]) > _SMALL
     if is_large or any(array.dtype.hasobject for array in values):
@@ -57,17 +57,23 @@ def npz_bytes(arrays: Mapping[str, NDArray[Any]]) -> bytes:
         members += (_LOCAL, entry, name, header, content)
         directory += (_CENTRAL, entry, _LOCATION.pack(0, 0, 0, _READ_WRITE, offset), name)
         offset += len(_LOCAL) + len(entry) + len(name) + size
-    listed = b"".join(directory)
+    directory_bytes = b"".join(directory)
     return b"".join(
-        (*members, listed, _END.pack(b"PK\x05\x06", 0, 0, len(arrays), len(arrays), len(listed), offset, 0))
+        (
+            *members,
+            directory_bytes,
+            _END.pack(b"PK\x05\x06", 0, 0, len(arrays), len(arrays), len(directory_bytes), offset, 0),
+        )
     )
 
 
 @lru_cache(maxsize=_MOST)
 def _describe_array(
-    key: str, dtype: np.dtype[Any], shape: tuple[int, ...], by_columns: bool
+    key: str, dtype: np.dtype[Any], shape: tuple[int, ...], is_fortran_order: bool
 ) -> tuple[bytes, bytes, int]:
-    """Return the name of an array's member, the header of its npy file, and the checksum of that."""
+    """Return the name of an array's archive member, the header of its npy file, and the checksum of the header."""
     file = BytesIO()
-    npy.write_array_header_1_0(file, {"descr": npy.dtype_to_descr(dtype), "fortran_order": by_columns, "shape": shape})
+    npy.write_array_header_1_0(
+        file, {"descr": npy.dtype_to_descr(dtype), "fortran_order": is_fortran_order, "shape": shape}
+    )
     return f"{key}.npy".encode(), file.getvalue(), crc32(file.getvalue())

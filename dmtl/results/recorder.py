@@ -36,23 +36,30 @@ __all__ = ["Recorder", "begin_all", "describe_defence", "finish_all", "observe",
 
 
 class Recorder:
-    """The events of one rank; a context manager around its run."""
+    """Writes the events of one rank. It is a context manager that logs an exception which ends the run."""
 
     def __init__(
-        self, files: HostFiles, plan: Plan, node: Node, number: int, resumed: int | None = None, begin: bool = True
+        self,
+        files: HostFiles,
+        plan: Plan,
+        node: Node,
+        start_number: int,
+        resumed_round: int | None = None,
+        begin: bool = True,
     ) -> None:
-        """``number`` is that of this start (``claim``); ``resumed`` the round of a resumed run, None for a new one.
+        """Write the rank's 'start' event, unless ``begin`` is false.
 
-        ``begin``: it writes its first event now.
+        ``start_number`` is the number of this start (see ``claim``). ``resumed_round`` is the round from which the run
+        resumes, or None for a new run.
         """
         self.files = files
-        self._number = number
+        self._number = start_number
         self._plan = plan
         self._node = node
         self._view = node.view
         self._began = perf_counter()
         if begin:
-            _begin([self], resumed)
+            _begin([self], resumed_round)
 
     def _write(self, event: str, **values: Any) -> None:
         """Append one event; NaN and infinity become null."""
@@ -64,7 +71,7 @@ class Recorder:
 
     def __exit__(self, kind: object, error: BaseException | None, _: object) -> None:
         if error is not None:
-            # The name of a file in it need not be Unicode.
+            # A file name in the error's text need not be valid Unicode.
             self._write("failed", error=f"{type(error).__name__}: {error}".encode(errors="replace").decode())
 
     @property
@@ -73,10 +80,11 @@ class Recorder:
         return {*self._view.sources, *self._view.targets}
 
     def note(self, event: str, **values: Any) -> None:
-        """Write another event, with the time."""
+        """Write an event, with the seconds since this rank started."""
         self._write(event, **values, seconds=perf_counter() - self._began)
 
     def _introduction(self, plan: Plan) -> dict[str, Any]:
+        """Return the fields of the 'start' event that describe this rank."""
         rank = self._view.rank
         return {
             "label": plan.label(rank),
@@ -89,16 +97,16 @@ class Recorder:
 
 
 def observe(node: Node, state: NodeState) -> dict[str, Any]:
-    """Return what an evaluation says of the messages and the method of any node of the run, or of a batch."""
+    """Return the fields of an evaluation that describe the messages and the method, for a node or a batch of nodes."""
     view = state.view
     inbox = state.inbox
-    valid = inbox.valid
+    is_valid = inbox.valid
     is_screened = Needs.UNSCREENED not in node.algorithm.needs
     values: dict[str, Any] = {
         "trust": view.trust,
-        "status": worded(inbox.age, valid, view.trust, state.status) if view.round else (),
+        "status": worded(inbox.age, is_valid, view.trust, state.status) if view.round else (),
         "age": inbox.age,
-        "rejected": valid.size - np.count_nonzero(valid) if view.round else 0,
+        "rejected": is_valid.size - np.count_nonzero(is_valid) if view.round else 0,
         "distance": _distances(inbox) if view.round and is_screened and inbox.rows else (),
         **node.algorithm.metrics(state.model, view),
         **_bound(node, state),
@@ -108,58 +116,68 @@ def observe(node: Node, state: NodeState) -> dict[str, Any]:
     return values
 
 
-def begin_all(files: HostFiles, plan: Plan, nodes: Sequence[Node], number: int, resumed: int | None) -> list[Recorder]:
-    """Return the recorders of the nodes of a process, whose first events are written."""
-    recorders = [Recorder(files, plan, node, number, begin=False) for node in nodes]
-    _begin(recorders, resumed)
+def begin_all(
+    files: HostFiles, plan: Plan, nodes: Sequence[Node], start_number: int, resumed_round: int | None
+) -> list[Recorder]:
+    """Return a recorder for each node of a process, after writing their 'start' events."""
+    recorders = [Recorder(files, plan, node, start_number, begin=False) for node in nodes]
+    _begin(recorders, resumed_round)
     return recorders
 
 
-def _begin(recorders: Sequence[Recorder], resumed: int | None) -> None:
+def _begin(recorders: Sequence[Recorder], resumed_round: int | None) -> None:
     files = recorders[0].files
     plan = recorders[0]._plan
     # ``files.read_events`` adds up the seconds, and ``find_absent_ranks`` compares the numbers of the starts.
-    again = {} if resumed is None else {"resumed": resumed, "seconds": 0.0, "start_number": recorders[0]._number}
-    common = again | _describe_run(plan) | {"defence": name_defence(plan)}
+    resume_fields = (
+        {}
+        if resumed_round is None
+        else {"resumed": resumed_round, "seconds": 0.0, "start_number": recorders[0]._number}
+    )
+    common_fields = resume_fields | _describe_run(plan) | {"defence": name_defence(plan)}
     notes = describe_defence(plan)
-    alone = {} if resumed else score_alone(plan, [recorder._node for recorder in recorders])
+    baselines = {} if resumed_round else score_alone(plan, [recorder._node for recorder in recorders])
 
-    def introduce(recorder: Recorder) -> tuple[int, dict[str, Any]]:
+    def build_start_event(recorder: Recorder) -> tuple[int, dict[str, Any]]:
         rank = recorder._view.rank
-        recorder._began = perf_counter()  # The baseline is no part of the method's time.
-        own = recorder._introduction(plan) | notes.get(rank, {}) | ({"alone": alone[rank]} if rank in alone else {})
-        return rank, {"event": "start", "format": FORMAT, **own, **common}
+        recorder._began = perf_counter()  # The baseline is not part of the method's time.
+        rank_fields = (
+            recorder._introduction(plan)
+            | notes.get(rank, {})
+            | ({"alone": baselines[rank]} if rank in baselines else {})
+        )
+        return rank, {"event": "start", "format": FORMAT, **rank_fields, **common_fields}
 
     with writing(files.folder):
-        files.log_all(map(introduce, recorders))
+        files.log_all(map(build_start_event, recorders))
 
 
 def describe_defence(plan: Plan) -> dict[int, dict[str, Any]]:
-    """Return what the first events of Byzantine and of cut-off ranks record for the table of the defence."""
+    """Return the fields for the table of the defence that the 'start' events of Byzantine and cut-off ranks record."""
     clauses = {"weakness": plan.weakness, "guarantee": plan.guarantee}
-    powerless = find_powerless(plan.method, plan.byzantine)
-    notes = {rank: clauses | {"powerless": powerless.get(rank, "")} for rank in plan.byzantine}
+    powerless_reasons = find_powerless(plan.method, plan.byzantine)
+    notes = {rank: clauses | {"powerless": powerless_reasons.get(rank, "")} for rank in plan.byzantine}
     return {**notes, **{rank: {"cut_off": True} for rank in find_cut_off(plan)}}
 
 
 def _describe_run(plan: Plan) -> dict[str, Any]:
-    """Return what the first events of all ranks of a process have in common."""
+    """Return the fields that the 'start' events of all ranks of a process have in common."""
     method = plan.absolute_method
-    # Where strengths are relative, the configuration does not tell the numbers.
-    known: dict[str, Any] = {} if method is plan.method else {"algorithm": describe_component("algorithm", method)}
+    # Where strengths are relative, the configuration does not show their absolute values.
+    fields: dict[str, Any] = {} if method is plan.method else {"algorithm": describe_component("algorithm", method)}
     if BEYOND_GUARANTEE.intersection(map(find_kind, plan.warnings)):
-        known["beyond_guarantee"] = True
-    return {**known, "identity": plan.data_identity, "run": plan.run_identity, **environment()}
+        fields["beyond_guarantee"] = True
+    return {**fields, "identity": plan.data_identity, "run": plan.run_identity, **environment()}
 
 
 def record_all(
     recorders: Sequence[Recorder],
     round: int,
-    numbers: Sequence[Mapping[str, float]],
-    observed: Sequence[Mapping[str, Any]],
-    more: Sequence[Mapping[str, float]],
+    metrics: Sequence[Mapping[str, float]],
+    diagnostics: Sequence[Mapping[str, Any]],
+    extra_fields: Sequence[Mapping[str, float]],
 ) -> None:
-    """Write an evaluation of each node of a process: its loss and metrics, ``observe``, and ``more``.
+    """Write an evaluation of each node of a process, from its loss and metrics, its diagnostics and further fields.
 
     Raises ResultsError if another run has taken over the folder.
     """
@@ -167,24 +185,34 @@ def record_all(
     now = perf_counter()
     check_successor(files.folder, recorders[0]._number)
 
-    def events() -> Iterator[tuple[int, dict[str, Any]]]:
-        for recorder, own, seen, added in zip(recorders, numbers, observed, more, strict=True):
-            sent = recorder._node.bytes_sent(round)
+    def generate_events() -> Iterator[tuple[int, dict[str, Any]]]:
+        for recorder, node_metrics, node_diagnostics, node_extras in zip(
+            recorders, metrics, diagnostics, extra_fields, strict=True
+        ):
+            bytes_sent = recorder._node.bytes_sent(round)
             seconds = now - recorder._began
-            status = _describe_status(tuple(seen["status"]), seen["rejected"])
-            line = {"event": "round", "round": round, **own, "bytes": sent, "seconds": seconds, **seen, **added}
-            line.update(status)
-            yield recorder._view.rank, line
+            status = _describe_status(tuple(node_diagnostics["status"]), node_diagnostics["rejected"])
+            event = {
+                "event": "round",
+                "round": round,
+                **node_metrics,
+                "bytes": bytes_sent,
+                "seconds": seconds,
+                **node_diagnostics,
+                **node_extras,
+            }
+            event.update(status)
+            yield recorder._view.rank, event
 
     with writing(files.folder):
-        files.log_all(events())
+        files.log_all(generate_events())
 
 
 @lru_cache(maxsize=256)
-def _describe_status(codes: tuple[int, ...], rejected: int) -> dict[str, Any]:
-    """Return the status of each message in words, and the former keys; most nodes have the same."""
+def _describe_status(codes: tuple[int, ...], rejected_count: int) -> dict[str, Any]:
+    """Return the status of each message in words, also under the former keys. Most nodes share one cached result."""
     status = [WORDS[code] for code in codes]
-    return {"status": status, **of_round({"status": status, "rejected": rejected})}
+    return {"status": status, **of_round({"status": status, "rejected": rejected_count})}
 
 
 def finish_all(
@@ -193,12 +221,12 @@ def finish_all(
     influences: Mapping[int, Influence],
     models: Mapping[str, Model] | None = None,
 ) -> None:
-    """Write the final states of a process, and once they are on the disk the last events."""
+    """Write the final states and models of a process and, once they are on the disk, the 'end' events."""
     files = recorders[0].files
     pairs = list(zip(recorders, states, strict=True))
     check_successor(files.folder, recorders[0]._number)
 
-    def end(recorder: Recorder, state: NodeState) -> dict[str, Any]:
+    def build_end_event(recorder: Recorder, state: NodeState) -> dict[str, Any]:
         seconds = perf_counter() - recorder._began
         node = recorder._node
         results: dict[str, Any] = _bound(node, state)
@@ -215,7 +243,7 @@ def finish_all(
     with writing(files.folder):
         files.add_all(final_members(recorders[0]._plan, [recorder._node for recorder in recorders], states, models))
         files.sync()
-        files.log_all((state.view.rank, end(recorder, state)) for recorder, state in pairs)
+        files.log_all((state.view.rank, build_end_event(recorder, state)) for recorder, state in pairs)
 
 
 def score_test_rows(plan: Plan, task: Task, algorithm: Algorithm[Any], state: Any) -> ClassScores | None:
@@ -234,16 +262,20 @@ def score_test_rows(plan: Plan, task: Task, algorithm: Algorithm[Any], state: An
 
 
 def _bound(node: Node, state: NodeState) -> dict[str, float]:
-    """Return the proven bound on the optimality gap, where the method has one."""
+    """Return the proven bound on the optimality gap under the key 'bound', or nothing if the method has none."""
     gap = node.algorithm.optimality_gap(state.model)
     return {} if gap is None else {"bound": gap}
 
 
 def _distances(inbox: Inbox) -> Vec:
-    """Return (k,) the distance of each neighbour's first vector from the local one."""
-    own, *others = inbox.rows[0]
+    """Return the distance of each neighbour's first vector from this rank's own, with shape (k,)."""
+    own_row, *neighbour_rows = inbox.rows[0]
     with np.errstate(all="ignore"):  # A malicious message may overflow.
         distances: Vec = np.sqrt(
-            np.array([gap.dot(gap) for row in others for gap in (row - own,)], np.float64, like=own)
+            np.array(
+                [difference.dot(difference) for row in neighbour_rows for difference in (row - own_row,)],
+                np.float64,
+                like=own_row,
+            )
         )
     return distances

@@ -1,4 +1,4 @@
-"""``dmtl timeline``: where the time of a run went, for Perfetto and chrome://tracing, and in a sentence."""
+"""``dmtl timeline``: the time that a run spent in each phase, for Perfetto and chrome://tracing, and as a sentence."""
 
 from __future__ import annotations
 
@@ -31,19 +31,29 @@ def write_timeline(folder: Path, out: Path) -> int:
 
 
 def waiting(folder: Path) -> str:
-    """Return a sentence on what a run was waiting for; empty if it was not timed."""
-    sums = {rank: timing["sums"] for rank, _, timing in _read_timings(folder)}
-    total = sum(sum(each.values()) for each in sums.values())
+    """Return a sentence on each phase's share of the time and on any straggler; it is empty for an untimed run."""
+    seconds_by_rank = {rank: timing["sums"] for rank, _, timing in _read_timings(folder)}
+    total = sum(sum(phase_seconds.values()) for phase_seconds in seconds_by_rank.values())
     if not total:
         return ""
     phases = ("learn", "screen", "wait", "send", "write", "twin")
-    shares = {phase: sum(each.get(phase, 0.0) for each in sums.values()) / total for phase in phases}
+    shares = {
+        phase: sum(phase_seconds.get(phase, 0.0) for phase_seconds in seconds_by_rank.values()) / total
+        for phase in phases
+    }
     text = ", ".join(f"{phase} {100 * share:.0f} %" for phase, share in shares.items() if share >= 0.005)
-    waits = {rank: each.get("wait", 0.0) / sum(each.values()) for rank, each in sums.items()}
-    slowest = min(waits, key=waits.__getitem__)
-    mean = sum(waits.values()) / len(waits)
-    why = f"; the others waited for rank {slowest}" if mean > 0.1 and waits[slowest] < mean / 2 else ""
-    return f"time of all ranks: {text}{why}."
+    wait_shares = {
+        rank: phase_seconds.get("wait", 0.0) / sum(phase_seconds.values())
+        for rank, phase_seconds in seconds_by_rank.items()
+    }
+    slowest_rank = min(wait_shares, key=wait_shares.__getitem__)
+    mean_wait_share = sum(wait_shares.values()) / len(wait_shares)
+    straggler_clause = (
+        f"; the others waited for rank {slowest_rank}"
+        if mean_wait_share > 0.1 and wait_shares[slowest_rank] < mean_wait_share / 2
+        else ""
+    )
+    return f"time of all ranks: {text}{straggler_clause}."
 
 
 def _read_timings(folder: Path) -> Iterator[tuple[int, Mapping[str, Any], Mapping[str, Any]]]:
@@ -66,10 +76,17 @@ def _spans(
     track = {"pid": hosts.index(host) + 1, "tid": rank}
     yield {"ph": "M", "name": "process_name", **track, "args": {"name": host}}
     yield {"ph": "M", "name": "thread_name", **track, "args": {"name": f"rank {rank}: {start.get('label', rank)}"}}
-    began = 1e6 * float(timing.get("began") or 0)
+    start_time = 1e6 * float(timing.get("began") or 0)
     end = 0.0
-    for phase, round, at, length in timing["spans"]:
+    for phase, round, offset, duration in timing["spans"]:
         if phase != "screen":  # Screening is a part of learning.
-            yield {"ph": "X", "name": "learn", **track, "ts": began + end, "dur": at - end, "args": {"round": round}}
-            end = at + length
-        yield {"ph": "X", "name": phase, **track, "ts": began + at, "dur": length, "args": {"round": round}}
+            yield {
+                "ph": "X",
+                "name": "learn",
+                **track,
+                "ts": start_time + end,
+                "dur": offset - end,
+                "args": {"round": round},
+            }
+            end = offset + duration
+        yield {"ph": "X", "name": phase, **track, "ts": start_time + offset, "dur": duration, "args": {"round": round}}

@@ -1,4 +1,4 @@
-"""``dmtl unpack``: the files of single ranks, from those that all ranks of a host have in common."""
+"""``dmtl unpack``: extracts the files of single ranks from the files that all ranks of a host share."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ __all__ = ["unpack"]
 
 
 def unpack(folder: Path, out: Path, ranks: Collection[int] = ()) -> list[Path]:
-    """Write the events, states and models of some ranks, or of all, into files of their own, and return these.
+    """Write the events, states and models of some ranks, or of all, into separate files, and return their paths.
 
     Raises ResultsError if there is no such run or rank.
     """
     files = open_run(folder)
     logs = read_logs(files, with_outdated=True)
-    written = []
+    paths = []
     if not logs:
         raise ResultsError(f"{folder} has no events of any rank. Give the folder of a run that has begun.")
-    if missing := sorted(set(ranks) - set(logs)):
-        raise ResultsError(f"{folder} has nothing of rank {missing[0]}. It has the ranks 0 .. {max(logs)}.")
-    wanted = {f"rank-{rank:04d}": rank for rank in ranks or logs}
+    if missing_ranks := sorted(set(ranks) - set(logs)):
+        raise ResultsError(f"{folder} has nothing of rank {missing_ranks[0]}. It has the ranks 0 .. {max(logs)}.")
+    ranks_by_stem = {f"rank-{rank:04d}": rank for rank in ranks or logs}
     with writing(out):
         out.mkdir(parents=True, exist_ok=True)
-        for name, rank in wanted.items():
-            written.append(out / f"{name}.jsonl")
-            written[-1].write_bytes(b"".join(logs[rank].lines))
+        for name, rank in ranks_by_stem.items():
+            paths.append(out / f"{name}.jsonl")
+            paths[-1].write_bytes(b"".join(logs[rank].lines))
         for name, member in files.members.items():
-            if name.partition(".")[0] in wanted:
-                written.append(out / name)
-                written[-1].write_bytes(member.read())
-    return written
+            if name.partition(".")[0] in ranks_by_stem:
+                paths.append(out / name)
+                paths[-1].write_bytes(member.read())
+    return paths

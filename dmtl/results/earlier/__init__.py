@@ -1,1 +1,1 @@
-"""Run folders of earlier formats, read with a plan of today: their digests, states and corrections."""
+"""Reads run folders of earlier formats with a current plan: their digests, states and corrections."""

@@ -1,7 +1,7 @@
-"""Where an earlier release computed something wrong, and the line that tells the user so.
+"""Warnings for resuming a run in which an earlier release computed something wrong.
 
-Such a run goes on from its models with the corrected method. Every other run reaches the models of its
-release. ``tests/tools/stored_runs.py`` tries both on all methods.
+Such a run continues from its models with the corrected method. Every other run reaches the models of its
+release. ``tests/tools/stored_runs.py`` checks both cases for all methods.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ _ON_INTERCEPTS = frozenset(
         *("pmtl", "relationship", "rmtfl", "robust-mtl", "trace-norm"),
     )
 )
-"""methods whose own penalty covered the intercepts"""
+"""The methods whose own penalty covered the intercepts in format 1."""
 _WITHOUT_WEIGHTS = frozenset(("amtl", "laplacian", "laplacian-diffusion", "relationship-network"))
-"""methods that ignored the weights of links"""
+"""The methods that ignored the weights of links in format 1."""
 _METHODS = {
     "dmtrl": "'dmtrl' took one step size for features and intercepts",
     "dsml": "'dsml' selected features by a looser threshold",
@@ -54,13 +54,13 @@ _METHODS = {
     "uncertainty-weighted": "'uncertainty-weighted' depended on the units of the losses",
 }
 _LARGE = 2048
-"""ranks above which 'erdos-renyi' drew other graphs"""
+"""The number of ranks above which 'erdos-renyi' drew other graphs in format 1."""
 
 
 def correction(plan: Plan, node: Node | None = None) -> str:
-    """Return a warning if a run will not reach the models of its release; else nothing.
+    """Return a warning if a resumed run will not reach the models of its release, or else an empty string.
 
-    ``node`` is that of rank 0; None: it is made here, which a rank of an MPI job must not do alone.
+    ``node`` is the node of rank 0. If it is None, it is built here, which a single rank of an MPI job must not do.
     """
     if plan.config.format == 4 and plan.config.algorithm["name"] == "mixed-model":
         return (
@@ -81,26 +81,26 @@ def correction(plan: Plan, node: Node | None = None) -> str:
     )
 
 
-def describe_stopped_fit(stored: Mapping[str, Any]) -> str:
-    """Return a warning if the ``stored`` settings are those of a mixed model of releases 0.5.0 to 0.8.0."""
-    method = stored.get("algorithm")
+def describe_stopped_fit(stored_settings: Mapping[str, Any]) -> str:
+    """Return a warning if the ``stored_settings`` are those of a mixed model of releases 0.5.0 to 0.8.0."""
+    method = stored_settings.get("algorithm")
     if (
         not (isinstance(method, Mapping) and "flooding" in method)
-        or stored["format"] >= FIRST_FORMAT_WITH_BOUNDED_SLOPES
+        or stored_settings["format"] >= FIRST_FORMAT_WITH_BOUNDED_SLOPES
     ):
         return ""
     release = "0.7.0" if "trust_majority" in method else "0.6.0" if "complete_rows" in method else "0.5.0"
-    if stored["format"] == 8:
+    if stored_settings["format"] == 8:
         release = "0.8.0"
     return f"release {release} began this run. It finishes with the corrected estimator, so its figures may differ."
 
 
 def describe_stopped_personalising(plan: Plan) -> str:
-    """Return a warning if a release with another last step for two classes or wide tasks has begun the run."""
+    """Return a warning if the run was begun by a release that personalised two classes or wide tasks differently."""
     config = plan.config
     if not config.personalise or true_format(config) >= FIRST_FORMAT_WITH_BOUNDED_SLOPES:
         return ""
-    from dmtl.algorithms._alone import AUTO_PARAMETERS  # Other runs need not load it.
+    from dmtl.algorithms._alone import AUTO_PARAMETERS  # Other runs do not need this import.
 
     has_two_classes = config.task is not None and config.task["name"] == "logistic"
     if not (has_two_classes or tasks_of(plan).get(plan.held[0]).dim > AUTO_PARAMETERS):
@@ -138,7 +138,7 @@ def describe_stopped_wrapper(plan: Plan) -> str:
 
 
 def _had_misread_messages(plan: Plan) -> bool:
-    """Return whether the last step of format 9 could take other vectors for models, because they were as long."""
+    """Return whether personalising in format 9 could mistake other vectors of the same length for models."""
     method = plan.algorithm
     name = plan.config.algorithm["name"]
     if find_payload(method, plan.topology) is not Payload.OTHER:
@@ -148,23 +148,24 @@ def _had_misread_messages(plan: Plan) -> bool:
 
 
 def frees_intercepts(plan: Plan, node: Node) -> bool:
-    """Return whether format 1 penalised intercepts that are free now."""
+    """Return whether format 1 penalised intercepts that are no longer penalised."""
     name = plan.config.algorithm["name"]
     penalty = getattr(plan.method, "penalty", None)
-    given = isinstance(penalty, Penalty) and not penalty.on_intercepts and name != "amtl"
-    own = name in _ON_INTERCEPTS and plan.config.algorithm.get("form") != "factorised"
-    return node.task.intercepts > 0 and (own or given)
+    has_changed_given_penalty = isinstance(penalty, Penalty) and not penalty.on_intercepts and name != "amtl"
+    has_changed_own_penalty = name in _ON_INTERCEPTS and plan.config.algorithm.get("form") != "factorised"
+    return node.task.intercepts > 0 and (has_changed_own_penalty or has_changed_given_penalty)
 
 
 def starts_anew(plan: Plan, node: Node) -> bool:
-    """Return whether the method may start anew at its models, where its state of format 1 is of no use."""
+    """Return whether the method may restart from its stored models if the rest of its state of format 1 is unusable."""
     return plan.config.algorithm["name"] == "dsml" or frees_intercepts(plan, node)
 
 
 def _list_faults(plan: Plan, node: Node) -> list[str]:
+    """Return a clause on each fault of format 1 that affects this run."""
     config = plan.config
     name = plan.config.algorithm["name"]
-    known = {
+    faults = {
         "each rank took its own default step, which weighted the tasks unequally": _took_own_step(plan, node),
         "the penalty shrank the intercepts": frees_intercepts(plan, node),
         f"{name!r} ignored the weights of the links": _has_ignored_weights(plan),
@@ -172,23 +173,24 @@ def _list_faults(plan: Plan, node: Node) -> list[str]:
         "'erdos-renyi' drew another graph": config.topology["name"] == "erdos-renyi" and plan.topology.size > _LARGE,
         _METHODS.get(name, ""): name in _METHODS,
     }
-    return [fault for fault, applies in known.items() if applies]
+    return [fault for fault, applies in faults.items() if applies]
 
 
 def _took_own_step(plan: Plan, node: Node) -> bool:
+    """Return whether each rank took its own default step size in format 1, where all now take a common one."""
     method = plan.algorithm
-    common = isinstance(method, Algorithm) and method.common_step  # A central method is no Algorithm yet.
-    return common and method._unwrap().step_size is None and isinstance(node.task, Smooth)
+    has_common_step = isinstance(method, Algorithm) and method.common_step  # A central method is not an Algorithm yet.
+    return has_common_step and method._unwrap().step_size is None and isinstance(node.task, Smooth)
 
 
 def _has_ignored_weights(plan: Plan) -> bool:
     name = plan.config.algorithm["name"]
-    ignored = name in _WITHOUT_WEIGHTS or (name == "network-lasso" and not plan.screen.linear)
-    return ignored and bool((plan.info.couplings != 1).any())
+    is_affected_method = name in _WITHOUT_WEIGHTS or (name == "network-lasso" and not plan.screen.linear)
+    return is_affected_method and bool((plan.info.couplings != 1).any())
 
 
 def _had_other_roots(plan: Plan) -> bool:
-    """Return whether an exact average no longer takes the eigenvalues of the Laplacian, as it always did."""
+    """Return whether the roots of exact averaging are no longer the Laplacian's eigenvalues, as in format 1."""
     info = plan.info
     if Needs.STATIC not in plan.algorithm.needs or info.ranks < 2:
         return False

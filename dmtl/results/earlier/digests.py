@@ -1,4 +1,4 @@
-"""The digests by which earlier formats recognise their data and their checkpoints, computed from a plan of today."""
+"""The digests by which earlier formats recognise their data and their checkpoints, computed from a current plan."""
 
 from __future__ import annotations
 
@@ -26,21 +26,21 @@ _GENERATORS = ("synthetic", "mixture", "localisation")
 """The data sets of formats 1 and 2 whose numbers are computed, so that their last bits depend on the processor."""
 
 
-def has_data(plan: Plan, stored: str, folder: Path | None = None) -> bool:
-    """Return whether ``stored`` is the digest of a plan's data and graph, in the format of its settings or today's.
+def has_data(plan: Plan, stored_digest: str, folder: Path | None = None) -> bool:
+    """Return whether ``stored_digest`` matches a plan's data and graph, in the plan's format or the current one.
 
-    Formats 1 and 2 hash every bit, which another processor cannot repeat for generated data. These are recognised by
-    the other files in the run's ``folder``.
+    Formats 1 and 2 hash every bit, which another processor cannot repeat for generated data. Generated data are
+    therefore recognised by the other files in the run's ``folder``.
     """
-    if stored in (plan.data_identity, plan.exact_identity):
+    if stored_digest in (plan.data_identity, plan.exact_identity):
         return True
-    if plan.config.format == 1 and stored in _digests_of_format_1(plan):
+    if plan.config.format == 1 and stored_digest in _digests_of_format_1(plan):
         return True
     return bool(folder and _may_differ_by_rounding(plan) and _has_graph(plan, folder) and _has_errors(plan, folder))
 
 
 def _may_differ_by_rounding(plan: Plan) -> bool:
-    """Return whether a plan has the exact digest of generated targets, and no file but the graph's enters it."""
+    """Return whether a plan's digest hashes generated targets bit by bit, and covers no file except the graph's."""
     config = plan.config
     has_files = (config.time_varying or {}).get("path") or files(msgspec.to_builtins(config))
     return config.format in (1, 2) and config.data["name"] in _GENERATORS and not (plan.pool.classes or has_files)
@@ -49,11 +49,11 @@ def _may_differ_by_rounding(plan: Plan) -> bool:
 def _has_graph(plan: Plan, folder: Path) -> bool:
     """Return whether a run has stored the links of this plan, with their attributes."""
 
-    def describe(graph: Mapping[str, Any]) -> list[str]:
+    def format_edges(graph: Mapping[str, Any]) -> list[str]:
         return sorted(rough_text(json.dumps(edge, sort_keys=True, default=str)) for edge in graph["edges"])
 
     try:
-        return describe(json.loads(read_text(folder / "graph.json"))) == describe(plan.topology.node_links)
+        return format_edges(json.loads(read_text(folder / "graph.json"))) == format_edges(plan.topology.node_links)
     except (OSError, ValueError, KeyError, TypeError, RecursionError):
         return False
 
@@ -63,15 +63,18 @@ def _has_errors(plan: Plan, folder: Path) -> bool:
     logs = list_ranks(folder)
     matches = []
     for rank in logs.keys() & plan.held:
-        first = next((event for event in read_events(logs[rank])[0] if event["event"] == "round"), {})
-        if first.get("round") != 0:
+        first_evaluation = next((event for event in read_events(logs[rank])[0] if event["event"] == "round"), {})
+        if first_evaluation.get("round") != 0:
             continue
         node = plan.node(rank)
         model = node.start().x
         errors = {**node.task.evaluate(model), "loss": node.task.loss(model)}
         tolerance = float(np.finfo(model.dtype).eps) ** (2 / 3)
-        for name in {"loss", "test_rmse"} & errors.keys() & first.keys():
-            matches.append(isinstance(first[name], float) and isclose(errors[name], first[name], rel_tol=tolerance))
+        for name in {"loss", "test_rmse"} & errors.keys() & first_evaluation.keys():
+            matches.append(
+                isinstance(first_evaluation[name], float)
+                and isclose(errors[name], first_evaluation[name], rel_tol=tolerance)
+            )
     return bool(matches) and all(matches)
 
 
@@ -92,7 +95,7 @@ def _digests_of_format_1(plan: Plan) -> set[str]:
     return digests
 
 
-def run_identity_as_stored(plan: Plan, stored: Mapping[str, Any], inputs: str) -> str:
-    """Return ``Plan.run_identity`` as it was with only the ``stored`` settings, and that digest of the ``inputs``."""
-    settings = {**identity(load(stored)), "rounds": 0, "eval_every": 0, "ranks": plan.topology.size}
-    return hashlib.sha256(msgspec.json.encode((settings, inputs), order="deterministic")).hexdigest()
+def run_identity_as_stored(plan: Plan, stored_settings: Mapping[str, Any], input_digest: str) -> str:
+    """Return ``Plan.run_identity`` as computed from only the ``stored_settings`` and the ``input_digest``."""
+    settings = {**identity(load(stored_settings)), "rounds": 0, "eval_every": 0, "ranks": plan.topology.size}
+    return hashlib.sha256(msgspec.json.encode((settings, input_digest), order="deterministic")).hexdigest()

@@ -1,4 +1,4 @@
-"""Stored states in today's terms. A state is a mapping from dotted paths to arrays, as in its npz file."""
+"""Converts stored states to the current format. A state maps dotted paths to arrays, as in its npz file."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ __all__ = ["fits", "upgrade_state"]
 Arrays = Mapping[str, Any]
 
 _FIRST_SHORTENED = 5
-"""the first format in which a final state may leave its inference to the model's file"""
+"""The first format in which a final state may omit the inference results, which are in the model's file."""
 _DEEPEST = 5
-"""parts of a path after its first, so that a damaged one has few readings"""
+"""The largest number of dots at which a path is split, so that a damaged path has few candidate names."""
 _MOVED = {"heard": "received", "past": "channel.past", "said": "channel.sent", "copies": "channel.copies"}
-"""first part of a path in format 1 -> today's"""
+"""Maps the first part of a path in format 1 to its current name."""
 _RENAMED = {
     "alone": ("local",),
     "anew": ("restart",),
@@ -47,55 +47,67 @@ _RENAMED = {
     "x": ("rows",),
     "z": ("rows",),
 }
-"""any further part -> its names today, by the component; a component that still has the former name keeps it"""
+"""Maps any further part to its current names, which depend on the component. A former name still in use is kept."""
 _OF_THE_PENALTY = ("*.curve", *(f"model.{name}" for name in ("mean.*", "most.*", "sampled", "held", "bound", "over")))
-"""what is no longer true when intercepts become free: a step size, and the certificate of --stop gap"""
+"""The paths that are invalid once intercepts are unpenalised: a step size, and the certificate of --stop gap."""
 
 
-def upgrade_state(stored: Arrays, start: Callable[[Vec | None], Arrays], plan: Plan | None, node: Node) -> Arrays:
-    """Return a state of any format as today's; raise ResultsError for a newer one.
+def upgrade_state(
+    stored_arrays: Arrays, make_initial_state: Callable[[Vec | None], Arrays], plan: Plan | None, node: Node
+) -> Arrays:
+    """Return a state of any earlier format in the current format; raise ResultsError for a newer format.
 
-    ``start`` returns the node's state before round 0, at a given model or at its own. What cannot be converted stays as
-    it is, for the caller to refuse.
+    ``make_initial_state`` returns the node's state before round 0, at a given model or, for None, at its own initial
+    model. Arrays that cannot be converted stay as they are, for the caller to refuse.
     """
-    unnumbered = 2 if "origin.run" in stored else 1
-    number = checked(stored["format"].tolist(), "it") if "format" in stored else unnumbered
-    if node.attack and number > 1 and not any(path.startswith("attack.") for path in stored):
-        stored = {**stored, "attack.rows": np.zeros((0, 0))}  # 'forge' had no memory up to release 0.5.0.
-    added = [pattern for later in range(number + 1, FORMAT + 1) for pattern in ARRAYS.get(later, ())]
-    if number >= _FIRST_SHORTENED and "model.passes" in stored and "model.inference.ranks" not in stored:
-        added += ["model.inference.*", "model.complete.*"]
-    if not added:
-        return stored
-    first = start(None)
-    if number > 1:
-        return {**_select(first, added), **stored}
-    state = _select(first, added) | {_rename_path(path, first): array for path, array in stored.items()}
+    default_format = 2 if "origin.run" in stored_arrays else 1
+    format_number = checked(stored_arrays["format"].tolist(), "it") if "format" in stored_arrays else default_format
+    if node.attack and format_number > 1 and not any(path.startswith("attack.") for path in stored_arrays):
+        stored_arrays = {**stored_arrays, "attack.rows": np.zeros((0, 0))}  # 'forge' had no memory up to release 0.5.0.
+    added_patterns = [
+        pattern for later_format in range(format_number + 1, FORMAT + 1) for pattern in ARRAYS.get(later_format, ())
+    ]
+    if (
+        format_number >= _FIRST_SHORTENED
+        and "model.passes" in stored_arrays
+        and "model.inference.ranks" not in stored_arrays
+    ):
+        added_patterns += ["model.inference.*", "model.complete.*"]
+    if not added_patterns:
+        return stored_arrays
+    initial_state = make_initial_state(None)
+    if format_number > 1:
+        return {**_select(initial_state, added_patterns), **stored_arrays}
+    state = _select(initial_state, added_patterns) | {
+        _rename_path(path, initial_state): array for path, array in stored_arrays.items()
+    }
     if not (plan and plan.config.format == 1 and starts_anew(plan, node)):
         return state
-    if all(path in state and fits(state[path], like) for path, like in first.items()):
-        return state | _select(first, _OF_THE_PENALTY if frees_intercepts(plan, node) else ())
-    if "model.x" in state and fits(state["model.x"], first["model.x"]):
-        return {**start(state["model.x"]), "round": state.get("round")}
+    if all(path in state and fits(state[path], template) for path, template in initial_state.items()):
+        return state | _select(initial_state, _OF_THE_PENALTY if frees_intercepts(plan, node) else ())
+    if "model.x" in state and fits(state["model.x"], initial_state["model.x"]):
+        return {**make_initial_state(state["model.x"]), "round": state.get("round")}
     return state
 
 
-def fits(array: Any, like: Any) -> bool:
-    """Return whether an array has the type and shape of another, in which an axis of length 0 takes any length."""
-    lengths = zip(array.shape, like.shape, strict=False)
+def fits(array: Any, template: Any) -> bool:
+    """Return whether an array has the type and shape of ``template``, whose axes of length 0 match any length."""
+    lengths = zip(array.shape, template.shape, strict=False)
     return bool(
-        array.dtype == like.dtype and array.ndim == like.ndim and all(want in (0, got) for got, want in lengths)
+        array.dtype == template.dtype
+        and array.ndim == template.ndim
+        and all(expected_length in (0, length) for length, expected_length in lengths)
     )
 
 
 def _select(state: Arrays, patterns: Collection[str]) -> dict[str, Any]:
-    return {path: array for path, array in state.items() if any(fnmatchcase(path, one) for one in patterns)}
+    return {path: array for path, array in state.items() if any(fnmatchcase(path, pattern) for pattern in patterns)}
 
 
-def _rename_path(path: str, paths: Collection[str]) -> str:
-    """Return the one of today's ``paths`` that a path of format 1 stands for; else the path itself."""
-    head, *rest = path.split(".", _DEEPEST)
-    names: Iterable[tuple[str, ...]] = product(
-        [_MOVED.get(head, head)], *((one, *_RENAMED.get(one, ())) for one in rest)
+def _rename_path(path: str, current_paths: Collection[str]) -> str:
+    """Return the path in ``current_paths`` that corresponds to a ``path`` of format 1, or else ``path`` itself."""
+    head, *further_parts = path.split(".", _DEEPEST)
+    candidates: Iterable[tuple[str, ...]] = product(
+        [_MOVED.get(head, head)], *((part, *_RENAMED.get(part, ())) for part in further_parts)
     )
-    return next((name for name in map(".".join, names) if name in paths), path)
+    return next((name for name in map(".".join, candidates) if name in current_paths), path)

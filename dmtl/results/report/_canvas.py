@@ -1,4 +1,4 @@
-"""What the figures of runs and of studies share: panels, legends, scales, and their files.
+"""Helpers that the figures of runs and of studies share: panels, legends, scales, and image files.
 
 matplotlib is imported when a figure is made. pyplot is not used, because its global state would keep figures in memory.
 """
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 WIDTHS = {1: 3.3, 2: 6.9}
-"""The inches of a figure over one or two columns of a paper."""
+"""The width in inches of a figure over one or two columns of a paper."""
 PAPER_STYLE: Any = {"font.size": 8, "legend.fontsize": 7, "pdf.fonttype": 42}
 """Publishers refuse the fonts of type 3, which are matplotlib's default."""
 ALONE_LINE: Mapping[str, Any] = MappingProxyType(
@@ -36,7 +36,7 @@ ALONE_LINE: Mapping[str, Any] = MappingProxyType(
 OFF_SCALE = "diverged or off the scale"
 _RINGED = "no guarantee"
 _CAPTION = b"Figure. "
-"""The beginning of every caption, by which its file is told from the user's own."""
+"""The beginning of every caption, which distinguishes a caption file from a text file of the user."""
 
 
 def new_figure(width: float, height: float) -> Figure:
@@ -50,16 +50,16 @@ def new_figure(width: float, height: float) -> Figure:
 
 
 def make_panels(
-    titles: Sequence[str], width: float, least_width: float, height: float, shares_scale: bool = False
+    titles: Sequence[str], width: float, min_width: float, height: float, shares_scale: bool = False
 ) -> tuple[Figure, list[Axes]]:
     """Return a figure of that ``width`` with a panel for each title; the other sizes are a panel's, in inches."""
-    rows = ceil(len(titles) / int(width / least_width))
-    across = ceil(len(titles) / rows)
+    rows = ceil(len(titles) / int(width / min_width))
+    columns = ceil(len(titles) / rows)
     figure = new_figure(width, height * rows)
-    for axes in figure.subplots(rows, across, squeeze=False, sharey=shares_scale).flat[len(titles) :]:
+    for axes in figure.subplots(rows, columns, squeeze=False, sharey=shares_scale).flat[len(titles) :]:
         axes.remove()
     for axes, title in zip(figure.axes, titles, strict=True):
-        axes.set_title(fill(literal(title), int(13 * width / across)), fontsize=8)
+        axes.set_title(fill(literal(title), int(13 * width / columns)), fontsize=8)
     return figure, figure.axes
 
 
@@ -70,10 +70,10 @@ def style_axes(axes: Axes) -> None:
     axes.grid(True, axis="y", color="#dddddd", linewidth=0.7)
 
 
-def draw_rings(axes: Axes, across: ArrayLike, up: ArrayLike, colour: Any = "black", **look: Any) -> None:
-    """Mark the points that are beyond a guarantee."""
+def draw_rings(axes: Axes, across: ArrayLike, up: ArrayLike, colour: Any = "black", **style: Any) -> None:
+    """Draw rings around the points that no guarantee covers; ``across`` and ``up`` are their x and y values."""
     if np.size(across):
-        axes.scatter(across, up, s=60, facecolors="none", edgecolors=[colour], linewidths=0.7, zorder=3, **look)
+        axes.scatter(across, up, s=60, facecolors="none", edgecolors=[colour], linewidths=0.7, zorder=3, **style)
         axes.scatter([], [], s=40, facecolors="none", edgecolors="0.3", linewidths=0.7, label=_RINGED)
 
 
@@ -84,9 +84,9 @@ def add_legend(figure: Figure, title: str = "") -> None:
         for handle, label in zip(*axes.get_legend_handles_labels(), strict=True):
             handles[fill(label, int(14 * figure.get_figwidth()))] = handle
     labels = sorted(handles, key=lambda label: (label in (OFF_SCALE, _RINGED), label.startswith(ALONE_LINE["label"])))
-    look: dict[str, Any] = {"loc": "outside upper center", "title": title or None, "frameon": False}
+    style: dict[str, Any] = {"loc": "outside upper center", "title": title or None, "frameon": False}
     for columns in sorted({ceil(len(labels) / rows) for rows in range(1, len(labels) + 1)}, reverse=True):
-        legend = figure.legend([handles[label] for label in labels], labels, ncols=columns, **look)
+        legend = figure.legend([handles[label] for label in labels], labels, ncols=columns, **style)
         box = legend.get_window_extent()
         if columns == 1 or box.width < 0.97 * figure.bbox.width:
             figure.set_figheight(figure.get_figheight() + box.height / figure.dpi)
@@ -108,7 +108,7 @@ def choose_scale(axes: Axes) -> None:
 
 
 def set_log_scale(axes: Axes, span: float, direction: Literal["x", "y"] = "y") -> None:
-    """Make an axis logarithmic for values that ``span`` that factor; few decades get plain numbers, also at 2 and 5."""
+    """Make an axis logarithmic for values whose ratio is ``span``. Few decades get plain labels, also at 2 and 5."""
     from matplotlib.ticker import LogLocator, NullFormatter, StrMethodFormatter
 
     axes.set(**{f"{direction}scale": "log"})
@@ -128,12 +128,12 @@ def render(figure: Figure, suffix: str, dpi: int = 200, **options: Any) -> bytes
 
 
 def png(figure: Figure) -> bytes:
-    """Return a figure for a page; equal figures give equal bytes."""
+    """Return a figure as PNG bytes for an HTML page; equal figures give equal bytes."""
     return render(figure, ".png", 160, bbox_inches="tight", facecolor="white", metadata={"Software": None})
 
 
 def check_suffix(path: Path) -> None:
-    """Raise ConfigError unless a figure can have that name."""
+    """Raise ConfigError unless the path ends in .pdf, .svg or .png."""
     if path.suffix.lower() not in (".pdf", ".svg", ".png"):
         raise ConfigError(f"{str(path)!r} has an unknown suffix. Allowed: .pdf, .svg, .png.")
 
@@ -150,9 +150,9 @@ def locate_caption(figure: Path) -> Path:
 
 def write_figure(files: Mapping[Path, bytes], caption: str) -> None:
     """Write the files of one figure, and its caption beside the first."""
-    first = next(iter(files))
-    with writing(first.parent):
-        first.parent.mkdir(parents=True, exist_ok=True)
-        for path, content in {**files, locate_caption(first): _CAPTION + f"{visible(caption)}\n".encode()}.items():
+    first_path = next(iter(files))
+    with writing(first_path.parent):
+        first_path.parent.mkdir(parents=True, exist_ok=True)
+        for path, content in {**files, locate_caption(first_path): _CAPTION + f"{visible(caption)}\n".encode()}.items():
             with replacing(path) as file:
                 file.write(content)

@@ -27,24 +27,24 @@ _MOST_CURVES = 12
 _PANELS_IN_A_ROW = 3
 _MOST_LEVELS = 12
 _FEW_VALUES = 2
-"""A column with at most so many numbers is drawn as points, because nothing is known between them."""
+"""A column with at most this many distinct values is drawn as points, because nothing is known between them."""
 
 
 def curve_plot(summary: FitSummary) -> Figure:
-    """Return bars of the most important columns, and their curves on one scale."""
+    """Return a figure with bars for the most important columns, and their curves on one scale."""
     curves = summary.curves[:_MOST_CURVES]
-    width = min(len(curves), _PANELS_IN_A_ROW)
-    rows = ceil(len(curves) / width)
+    columns = min(len(curves), _PANELS_IN_A_ROW)
+    rows = ceil(len(curves) / columns)
     heights = [1.1 + 0.24 * len(curves), 0.6 + 2.3 * rows]
     figure = new_figure(_WIDTH, sum(heights))
-    upper, lower = figure.subfigures(2, 1, height_ratios=heights, squeeze=False)[:, 0]
-    _draw_importance(upper.add_subplot(), summary, curves)
-    panels = lower.subplots(rows, width, sharey=True, squeeze=False).ravel()
+    upper_figure, lower_figure = figure.subfigures(2, 1, height_ratios=heights, squeeze=False)[:, 0]
+    _draw_importance(upper_figure.add_subplot(), summary, curves)
+    panels = lower_figure.subplots(rows, columns, sharey=True, squeeze=False).ravel()
     for axes, curve in zip(panels, curves, strict=False):
         _draw_curve(axes, curve)
     for axes in panels[len(curves) :]:
         axes.remove()
-    lower.supylabel(literal(f"change in {summary.scale}"), fontsize=9)
+    lower_figure.supylabel(literal(f"change in {summary.scale}"), fontsize=9)
     if curves[0].between_sd is not None:
         from matplotlib.lines import Line2D
         from matplotlib.patches import Patch
@@ -54,7 +54,7 @@ def curve_plot(summary: FitSummary) -> Figure:
             Patch(color=_LIGHT_BLUE, label="95 % band"),
             Line2D([], [], color=_GREY, linestyle="--", linewidth=1, label="± 1 SD between tasks"),
         ]
-        lower.legend(handles=handles, loc="outside lower center", ncols=3, frameon=False, fontsize=9)
+        lower_figure.legend(handles=handles, loc="outside lower center", ncols=3, frameon=False, fontsize=9)
     return add_fallback_fonts(figure)
 
 
@@ -65,8 +65,8 @@ def _draw_importance(axes: Axes, summary: FitSummary, curves: Sequence[Curve]) -
     axes.set_yticks(rows, [literal(shorten(curve.name), row) for row, curve in enumerate(curves)], fontsize=9)
     axes.invert_yaxis()
     axes.set_xlabel(literal(f"standard deviation that the column causes, in {summary.scale}"), fontsize=9)
-    chosen = f", the first {len(curves)} of {len(summary.curves)}" if len(summary.curves) > len(curves) else ""
-    axes.set_title(f"Importance of the columns{chosen}", fontsize=11, loc="left")
+    title_suffix = f", the first {len(curves)} of {len(summary.curves)}" if len(summary.curves) > len(curves) else ""
+    axes.set_title(f"Importance of the columns{title_suffix}", fontsize=11, loc="left")
     axes.legend(loc="upper left", bbox_to_anchor=(1, 1), frameon=False, fontsize=9)
     axes.spines[["top", "right"]].set_visible(False)
     axes.tick_params(labelsize=9)
@@ -75,8 +75,8 @@ def _draw_importance(axes: Axes, summary: FitSummary, curves: Sequence[Curve]) -
 def _draw_curve(axes: Axes, curve: Curve) -> None:
     is_discrete = curve.is_categorical or len(curve.points) <= _FEW_VALUES
     points = curve.commonest(_MOST_LEVELS) if is_discrete else curve.points
-    figures = [(point.estimate, point.low, point.high, point.between_sd) for point in points]
-    estimates, lows, highs, spreads = np.array(figures, np.float64).T
+    statistics = [(point.estimate, point.low, point.high, point.between_sd) for point in points]
+    estimates, lows, highs, spreads = np.array(statistics, np.float64).T
     axes.axhline(0, color="black", linewidth=0.6)
     if is_discrete:
         x = np.arange(len(points), dtype=float)
@@ -97,7 +97,7 @@ def _draw_curve(axes: Axes, curve: Curve) -> None:
         deciles = [point.value for point in curve.at_quantiles(np.linspace(0.1, 0.9, 9).tolist())]
         axes.plot(deciles, np.zeros(len(deciles)), "|", color="black", transform=axes.get_xaxis_transform())
         axes.locator_params(axis="x", nbins=5)
-    chosen = f", {len(points)} of {len(curve.points)} levels" if len(points) < len(curve.points) else ""
-    axes.set_title(literal(shorten(curve.name, 28)) + chosen, fontsize=10)
+    title_suffix = f", {len(points)} of {len(curve.points)} levels" if len(points) < len(curve.points) else ""
+    axes.set_title(literal(shorten(curve.name, 28)) + title_suffix, fontsize=10)
     axes.spines[["top", "right"]].set_visible(False)
     axes.tick_params(labelsize=9)

@@ -1,4 +1,4 @@
-"""What the report says about a run whose method has estimated population effects, or that was cross-validated."""
+"""The part of the report on a run whose method has estimated population effects, or that was cross-validated."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Fitted(NamedTuple):
 
     @property
     def gains(self) -> list[tuple[str, float]]:
-        """Each task's cross-validated error alone less that of the model, in the first metric."""
+        """Each task's cross-validated error when it learns alone minus that of the model, in the first metric."""
         scores = [(task.name, task.scores[0]) for task in self.model.tasks if task.scores]
         gains = [(name, difference(score.alone, score.model)) for name, score in scores]
         return [(name, gain) for name, gain in gains if gain is not None]
@@ -37,14 +37,16 @@ class Fitted(NamedTuple):
 
     @property
     def class_scores(self) -> ClassScores | None:
-        """AUC and calibration on the cross-validated rows."""
+        """The AUC and the calibration on the cross-validated rows."""
         return self.model.validation.classes if self.model.validation else None
 
     def describe(self) -> list[str]:
-        """Return sentences on the cross-validated error and on the tasks that do not fit."""
-        judged = [task for task in self.model.tasks if task.flagged is not None]
-        all_fit = f"none of the {len(judged):,} tasks is flagged as unlike the others." if judged else ""
-        sentences = [self._describe_validation(), *(describe_flagged(self.model) or [all_fit])]
+        """Return sentences on the cross-validated error and on the tasks that are flagged as unlike the others."""
+        checked_tasks = [task for task in self.model.tasks if task.flagged is not None]
+        no_flag_sentence = (
+            f"none of the {len(checked_tasks):,} tasks is flagged as unlike the others." if checked_tasks else ""
+        )
+        sentences = [self._describe_validation(), *(describe_flagged(self.model) or [no_flag_sentence])]
         return [visible(f"{self.name}: {sentence}") for sentence in sentences if sentence]
 
     def _describe_validation(self) -> str:
@@ -52,10 +54,12 @@ class Fitted(NamedTuple):
             return ""
         score = self.model.validation.scores[0]
         baselines = {"for each task alone": score.alone, "for one pooled model": score.pooled}
-        others = " and ".join(f"{number(error)} {way}" for way, error in baselines.items() if error is not None)
+        baseline_text = " and ".join(
+            f"{number(error)} {baseline_name}" for baseline_name, error in baselines.items() if error is not None
+        )
         sentence = f"the cross-validated {score.metric} is {number(score.model)}"
-        if others:
-            sentence += f", against {others}"
+        if baseline_text:
+            sentence += f", against {baseline_text}"
         if gains := self.gains:
             sentence += f"; it is lower than alone for {sum(gain > 0 for _, gain in gains):,} of {len(gains):,} tasks"
         if scores := self.class_scores:
@@ -66,7 +70,7 @@ class Fitted(NamedTuple):
 
 
 def _methods_with_summary(run: Run) -> tuple[str, ...]:
-    """Return the methods that ``auto`` chooses from; ``dmtl fit`` cross-validates whichever it has run."""
+    """Return the methods whose runs have a summary: those that ``auto`` chooses from, or any that ``dmtl fit`` ran."""
     return (run.algorithm,) if run.config.get("name") == "fit" else ("mixed-model", "empirical-bayes")
 
 

@@ -26,9 +26,9 @@ _MOST_EFFECTS = 25
 _MOST_NAMED_TASKS = 60
 _MOST_PANELS = 3
 _COMMON_SCALE = 20
-"""Effects share an axis while the largest is at most so many times the smallest."""
+"""Effects share an axis if the largest is at most this many times the smallest."""
 _VARYING = 0.25
-"""An effect has a panel if its deviation between tasks is at least this share of its standard error."""
+"""An effect has a panel if its standard deviation between tasks is at least this share of its standard error."""
 
 
 def can_draw_forest(summary: FitSummary) -> bool:
@@ -42,7 +42,7 @@ def forest_plot(summary: FitSummary) -> Figure:
     Parameters
     ----------
     summary : FitSummary
-        What ``Trained.summary`` returns.
+        The result of ``Trained.summary``.
 
     Returns
     -------
@@ -62,72 +62,89 @@ def forest_plot(summary: FitSummary) -> Figure:
     if len(tasks) > 1:
         heights.append(1.5 + 0.17 * len(tasks) if len(tasks) <= _MOST_NAMED_TASKS else 4.5)
     figure = new_figure(_WIDTH, sum(heights))
-    parts = figure.subfigures(len(heights), 1, height_ratios=heights, squeeze=False)[:, 0]
-    _draw_population(parts[0].add_subplot(), summary, indices)
+    subfigures = figure.subfigures(len(heights), 1, height_ratios=heights, squeeze=False)[:, 0]
+    _draw_population(subfigures[0].add_subplot(), summary, indices)
     if len(tasks) > 1:
-        _draw_tasks(parts[1], summary, tasks)
+        _draw_tasks(subfigures[1], summary, tasks)
     return add_fallback_fonts(figure)
 
 
 def _choose_effects(summary: FitSummary) -> list[int]:
-    """Return the effects to draw: of many the clearest, and intercepts only if there is nothing else."""
-    known = [index for index, effect in enumerate(summary.effects) if effect.estimate is not None]
-    slopes = [index for index in known if not _is_intercept(summary.effects[index], summary)] or known
+    """Return the indices of the effects to draw.
 
-    def clarity(index: int) -> float:
+    If there are too many, those with the largest ratio of estimate to standard error are chosen. Intercepts are drawn
+    only if there is no other effect.
+    """
+    estimable_indices = [index for index, effect in enumerate(summary.effects) if effect.estimate is not None]
+    slopes = [
+        index for index in estimable_indices if not _is_intercept(summary.effects[index], summary)
+    ] or estimable_indices
+
+    def compute_z_score(index: int) -> float:
         effect = summary.effects[index]
         return abs(effect.estimate or 0.0) / (effect.se or np.inf)
 
-    return sorted(sorted(slopes, key=clarity, reverse=True)[:_MOST_EFFECTS])
+    return sorted(sorted(slopes, key=compute_z_score, reverse=True)[:_MOST_EFFECTS])
 
 
 def _is_intercept(effect: Effect, summary: FitSummary) -> bool:
-    """Return whether an effect is named as the first, but for its class; a column may be named "intercept" too."""
+    """Return whether an effect has the name of the first effect, ignoring the class in brackets.
+
+    The name "intercept" cannot serve for this test, because a column may have that name too.
+    """
     return effect.name.partition(" (")[0] == summary.effects[0].name.partition(" (")[0]
 
 
 def _figures(effects: Sequence[Effect | None]) -> np.ndarray:
-    """Return the rows of estimates, lower ends and upper ends, (3, k); NaN where one is unknown."""
+    """Return a (3, k) array of the effects' estimates, lower bounds and upper bounds, with NaN for unknown values."""
     rows = [(effect.estimate, effect.low, effect.high) if effect else (None, None, None) for effect in effects]
     return np.array(rows, np.float64).reshape(-1, 3).T
 
 
 def _draw_population(axes: Axes, summary: FitSummary, indices: Sequence[int]) -> None:
     effects = [summary.effects[index] for index in indices]
-    figures = _figures(effects)
-    fitting = [task for task in summary.tasks if task.effects and not task.flagged]
-    own = [_figures([task.effects[index] for task in fitting])[0] for index in indices]
-    certified = [effect.certified for effect in effects]
-    wide = np.array([(one.low, one.high) if one else (np.nan, np.nan) for one in certified]).T
-    extents = np.array([np.nanmax(np.abs([*figures[:, row], *values])) or 1.0 for row, values in enumerate(own)])
-    common = extents.max() <= _COMMON_SCALE * extents.min()
-    scales = np.ones(len(effects)) if common else extents
-    estimates, lows, highs = figures / scales
+    intervals = _figures(effects)
+    unflagged_tasks = [task for task in summary.tasks if task.effects and not task.flagged]
+    task_estimates = [_figures([task.effects[index] for task in unflagged_tasks])[0] for index in indices]
+    certified_intervals = [effect.certified for effect in effects]
+    certified_bounds = np.array(
+        [(interval.low, interval.high) if interval else (np.nan, np.nan) for interval in certified_intervals]
+    ).T
+    extents = np.array(
+        [np.nanmax(np.abs([*intervals[:, row], *values])) or 1.0 for row, values in enumerate(task_estimates)]
+    )
+    has_common_scale = extents.max() <= _COMMON_SCALE * extents.min()
+    scales = np.ones(len(effects)) if has_common_scale else extents
+    estimates, lows, highs = intervals / scales
 
     rows = np.arange(len(effects))
-    for row, values in enumerate(own):
+    for row, values in enumerate(task_estimates):
         opacity = float(np.clip(30 / max(len(values), 1), 0.08, 0.8))
         axes.plot(values / scales[row], np.full(len(values), row), "|", color=_GREY, alpha=opacity, markersize=11)
     axes.axvline(0, color="black", linewidth=0.8)
     axes.hlines(rows, lows, highs, color=_BLUE, linewidth=3.0, zorder=3)
-    axes.hlines(rows, *wide / scales, color=_BLUE, linewidth=0.9, zorder=3)
+    axes.hlines(rows, *certified_bounds / scales, color=_BLUE, linewidth=0.9, zorder=3)
     axes.plot(estimates, rows, "D", color=_BLUE, markersize=6, zorder=4)
     axes.set_yticks(rows, [literal(shorten(effect.name)) for effect in effects])
     axes.set_ylim(len(effects) - 0.4, -0.6)
     _strip_frame(axes)
-    numbers = axes.secondary_yaxis("right")
-    numbers.set_yticks(rows, [_describe(effect) for effect in effects])
-    numbers.tick_params(length=0, labelsize=9)
-    numbers.spines["right"].set_visible(False)
-    if not common:
+    text_axis = axes.secondary_yaxis("right")
+    text_axis.set_yticks(rows, [_describe(effect) for effect in effects])
+    text_axis.tick_params(length=0, labelsize=9)
+    text_axis.spines["right"].set_visible(False)
+    if not has_common_scale:
         axes.set_xticks([0], ["0"])
-    own_scales = "" if common else "; each row has its own scale"
-    byzantine = next((one.byzantine for one in certified if one), 0)
-    thin = f"\nthin lines are certified: they hold with up to {byzantine:,} of the tasks wrong" if byzantine else ""
-    axes.set_xlabel(literal(f"{summary.scale}{own_scales}; grey marks are single tasks") + thin, fontsize=9)
-    slopes = sum(not _is_intercept(effect, summary) for effect in summary.effects if effect.estimate is not None)
-    chosen = f", the {len(effects)} clearest of {slopes}" if slopes > len(effects) else ""
-    axes.set_title(f"Population effects with 95 % intervals{chosen}", fontsize=11, loc="left")
+    scale_note = "" if has_common_scale else "; each row has its own scale"
+    byzantine_count = next((interval.byzantine for interval in certified_intervals if interval), 0)
+    certified_note = (
+        f"\nthin lines are certified: they hold with up to {byzantine_count:,} of the tasks wrong"
+        if byzantine_count
+        else ""
+    )
+    axes.set_xlabel(literal(f"{summary.scale}{scale_note}; grey marks are single tasks") + certified_note, fontsize=9)
+    slope_count = sum(not _is_intercept(effect, summary) for effect in summary.effects if effect.estimate is not None)
+    title_suffix = f", the {len(effects)} clearest of {slope_count}" if slope_count > len(effects) else ""
+    axes.set_title(f"Population effects with 95 % intervals{title_suffix}", fontsize=11, loc="left")
 
 
 def _describe(effect: Effect) -> str:
@@ -136,7 +153,10 @@ def _describe(effect: Effect) -> str:
 
 
 def _choose_panels(summary: FitSummary, tasks: Sequence[TaskSummary]) -> list[tuple[str, Effect, np.ndarray]]:
-    """Return title, population effect and the tasks' figures of the level and of the effects that vary most."""
+    """Return a panel for the level and for each of the effects that vary most between tasks.
+
+    A panel consists of its title, the population effect, and the (3, k) estimates and bounds of the tasks.
+    """
     deviations = summary.between.sd if summary.between else {}
     variation = {
         index: deviations.get(effect.name, 0.0) / effect.se
@@ -144,11 +164,11 @@ def _choose_panels(summary: FitSummary, tasks: Sequence[TaskSummary]) -> list[tu
         if effect.se and not (summary.level and _is_intercept(effect, summary))
     }
     ranking = sorted(variation, key=variation.__getitem__, reverse=True)
-    chosen = [index for index in ranking if variation[index] >= _VARYING]
+    varying_indices = [index for index in ranking if variation[index] >= _VARYING]
     panels = []
     if summary.level:
         panels.append(("level at a typical row", summary.level, _figures([task.level for task in tasks])))
-    for index in chosen[: _MOST_PANELS - len(panels)] if chosen or panels else ranking[:1]:
+    for index in varying_indices[: _MOST_PANELS - len(panels)] if varying_indices or panels else ranking[:1]:
         effect = summary.effects[index]
         title = effect.name if _is_intercept(effect, summary) else f"effect of {effect.name}"
         panels.append((title, effect, _figures([task.effects[index] for task in tasks])))
@@ -162,55 +182,57 @@ def _draw_tasks(figure: SubFigure, summary: FitSummary, tasks: Sequence[TaskSumm
     panels = _choose_panels(summary, tasks)
     if not panels:
         return
-    named = len(tasks) <= _MOST_NAMED_TASKS
-    flagged = np.array([bool(task.flagged) for task in tasks])
+    has_names = len(tasks) <= _MOST_NAMED_TASKS
+    flag_mask = np.array([bool(task.flagged) for task in tasks])
     all_axes = figure.subplots(1, len(panels), sharey=True, squeeze=False, gridspec_kw={"wspace": 0.08})[0]
     first_order = np.argsort(panels[0][2][0], kind="stable")
-    for axes, (title, population, figures) in zip(all_axes, panels, strict=True):
-        order = first_order if named else np.argsort(figures[0], kind="stable")
-        _draw_panel(axes, population, figures[:, order], flagged[order], named)
+    for axes, (title, population, intervals) in zip(all_axes, panels, strict=True):
+        order = first_order if has_names else np.argsort(intervals[0], kind="stable")
+        _draw_panel(axes, population, intervals[:, order], flag_mask[order], has_names)
         axes.set_title(literal(shorten(title, 36)), fontsize=10)
 
     axes = all_axes[0]
-    if named:
+    if has_names:
         names = [literal(shorten(tasks[index].name), index) for index in first_order]
         axes.set_yticks(range(len(tasks)), names, fontsize=8.5)
-        for label, is_flagged in zip(axes.get_yticklabels(), flagged[first_order], strict=True):
+        for label, is_flagged in zip(axes.get_yticklabels(), flag_mask[first_order], strict=True):
             label.set_color(RED if is_flagged else "black")
     else:
         axes.set_yticks([])
-    axes.set_ylabel(literal(summary.task_column) if named else f"{len(tasks):,} tasks, sorted in each panel")
+    axes.set_ylabel(literal(summary.task_column) if has_names else f"{len(tasks):,} tasks, sorted in each panel")
     handles = [
         Line2D([], [], color=_BLUE, marker="o", markersize=4, label="task with 95 % interval"),
         Patch(color=_GREY, alpha=0.35, label="population with 95 % interval"),
     ]
-    if flagged.any():
+    if flag_mask.any():
         handles.append(Line2D([], [], color=RED, marker="o", markersize=4, label="does not fit the others"))
     figure.legend(handles=handles, loc="outside lower center", ncols=3, frameon=False, fontsize=9)
 
 
-def _draw_panel(axes: Axes, population: Effect, figures: np.ndarray, flagged: np.ndarray, named: bool) -> None:
-    """Draw a row for each task. A flagged task that lies far out is an arrow at the edge, to keep the others apart."""
-    estimates, lows, highs = figures
+def _draw_panel(axes: Axes, population: Effect, intervals: np.ndarray, flag_mask: np.ndarray, has_names: bool) -> None:
+    """Draw a row for each task. A flagged task that lies far out is an arrow at the edge, so the rest stay legible."""
+    estimates, lows, highs = intervals
     rows = np.arange(len(estimates))
     reference = _figures([population])[:, 0]
-    usual = np.concatenate([figures[:, ~flagged | flagged.all()].ravel(), reference])
-    least = np.nanmin(usual)
-    most = np.nanmax(usual)
-    span = (most - least) or abs(most) or 1.0
-    near = estimates[(estimates >= least - span) & (estimates <= most + span)]
-    left = near.min(initial=least) - 0.06 * span
-    right = near.max(initial=most) + 0.06 * span
+    unflagged_values = np.concatenate([intervals[:, ~flag_mask | flag_mask.all()].ravel(), reference])
+    minimum = np.nanmin(unflagged_values)
+    maximum = np.nanmax(unflagged_values)
+    span = (maximum - minimum) or abs(maximum) or 1.0
+    nearby_estimates = estimates[(estimates >= minimum - span) & (estimates <= maximum + span)]
+    left = nearby_estimates.min(initial=minimum) - 0.06 * span
+    right = nearby_estimates.max(initial=maximum) + 0.06 * span
 
     if np.isfinite(reference).all():
         axes.axvspan(reference[1], reference[2], color=_GREY, alpha=0.35, linewidth=0)
         axes.axvline(reference[0], color="black", linewidth=0.8)
-    for chosen, colour, clear in ((~flagged, _BLUE, named), (flagged, RED, True)):
-        width = 1.3 if clear else 0.5
-        axes.hlines(rows[chosen], lows[chosen], highs[chosen], color=colour, linewidth=width, alpha=1 if clear else 0.3)
-        axes.plot(estimates[chosen], rows[chosen], "o", color=colour, markersize=4 if clear else 1.2)
-    for outside, edge, marker in ((estimates < left, left, "<"), (estimates > right, right, ">")):
-        axes.plot(np.full(outside.sum(), edge), rows[outside], marker, color=RED, clip_on=False, in_layout=False)
+    for mask, colour, is_prominent in ((~flag_mask, _BLUE, has_names), (flag_mask, RED, True)):
+        width = 1.3 if is_prominent else 0.5
+        axes.hlines(
+            rows[mask], lows[mask], highs[mask], color=colour, linewidth=width, alpha=1 if is_prominent else 0.3
+        )
+        axes.plot(estimates[mask], rows[mask], "o", color=colour, markersize=4 if is_prominent else 1.2)
+    for is_outside, edge, marker in ((estimates < left, left, "<"), (estimates > right, right, ">")):
+        axes.plot(np.full(is_outside.sum(), edge), rows[is_outside], marker, color=RED, clip_on=False, in_layout=False)
     axes.set_xlim(left, right)
     margin = max(0.7, 0.02 * len(rows))
     axes.set_ylim(-margin, len(rows) - 1 + margin)

@@ -1,4 +1,4 @@
-"""Names for figures of the runs that the user has not named: the settings in which they differ."""
+"""Labels runs in figures by the settings in which they differ, unless the user has named them."""
 
 from __future__ import annotations
 
@@ -20,32 +20,37 @@ _IGNORED = ("name", "out", "overwrite", "format", "byzantine", "eval_every", "cu
 
 
 def name_by_settings(runs: Sequence[Run], names: Sequence[str]) -> list[str]:
-    """Return distinct names for runs with the distinct ``names``; those that the user has chosen stay."""
+    """Return distinct labels for runs with the distinct ``names``; a name that the user has chosen is kept."""
     settings = [_describe_settings(run) for run in runs]
-    varied = [key for key in _MAIN if len({own[key] for own in settings}) > 1]
-    parts = [[own[key] for key in varied if own[key]] for own in settings]
-    for key in dict.fromkeys(key for own in settings for key in own):
+    varied_keys = [key for key in _MAIN if len({run_settings[key] for run_settings in settings}) > 1]
+    words_by_run = [[run_settings[key] for key in varied_keys if run_settings[key]] for run_settings in settings]
+    for key in dict.fromkeys(key for run_settings in settings for key in run_settings):
         values = defaultdict[tuple[str, ...], set[str]](set)
-        for words, own in zip(parts, settings, strict=True):
-            values[*words].add(own.get(key, ""))
-        for words, own in zip(parts, settings, strict=True):
-            if len(values[*words]) > 1 and own.get(key):
-                words.append(own[key])
-    chosen = []
-    for run, name, words in zip(runs, names, parts, strict=True):
+        for words, run_settings in zip(words_by_run, settings, strict=True):
+            values[*words].add(run_settings.get(key, ""))
+        for words, run_settings in zip(words_by_run, settings, strict=True):
+            if len(values[*words]) > 1 and run_settings.get(key):
+                words.append(run_settings[key])
+    labels = []
+    for run, name, words in zip(runs, names, words_by_run, strict=True):
         is_generated = _GENERATED.match(run.folder.name) and run.folder.name.startswith(name)
-        chosen.append(
+        labels.append(
             visible(", ".join(words) or name_method(run.config.get("algorithm", {})) or name) if is_generated else name
         )
-    counts = Counter(chosen)
-    return [f"{new} ({old})" if counts[new] > 1 and new != old else new for new, old in zip(chosen, names, strict=True)]
+    counts = Counter(labels)
+    return [
+        f"{label} ({old_name})" if counts[label] > 1 and label != old_name else label
+        for label, old_name in zip(labels, names, strict=True)
+    ]
 
 
 def _describe_settings(run: Run) -> dict[str, str]:
-    """Return the words for each setting of a run, with those first that a user is most likely to have varied."""
+    """Return a short text for each setting of a run; the settings that a user most likely varied come first."""
     config = run.config
-    faults = [group[kind] for group in config.get("byzantine", ()) for kind in ("attack", "poison") if group.get(kind)]
-    components: dict[str, Sequence[Mapping[str, Any]]] = {"screen": config.get("screen", ()), "attack": faults}
+    attack_specs = [
+        group[kind] for group in config.get("byzantine", ()) for kind in ("attack", "poison") if group.get(kind)
+    ]
+    components: dict[str, Sequence[Mapping[str, Any]]] = {"screen": config.get("screen", ()), "attack": attack_specs}
     components |= {key: [value] for key, value in config.items() if isinstance(value, Mapping)}
     words = dict.fromkeys(_MAIN, "")
     words |= {key: "+".join(str(spec.get("name", "")) for spec in specs) for key, specs in components.items()}
@@ -53,8 +58,8 @@ def _describe_settings(run: Run) -> dict[str, str]:
     words["algorithm"] = name_method(config.get("algorithm", {}))
     words["ranks"] = f"{run.size} ranks"
     words["byzantine"] = f"{len(run.byzantine)} Byzantine"
-    plain = {key: value for key, value in config.items() if key not in (*words, *_IGNORED)}
-    texts = {key: "" if value == "" else f"{key} {value}" for key, value in plain.items()}
+    scalar_settings = {key: value for key, value in config.items() if key not in (*words, *_IGNORED)}
+    texts = {key: "" if value == "" else f"{key} {value}" for key, value in scalar_settings.items()}
     words |= {key: texts.pop(key, "") for key in ("link", "stream", "tune", "test")}
     for key, specs in components.items():
         for spec in specs:

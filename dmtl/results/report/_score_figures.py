@@ -20,25 +20,25 @@ _MOST_NAMES = 60
 
 
 def gain_plot(gains: Sequence[tuple[str, float]], metric: str) -> Figure:
-    """Return a bar for each task with its gain in ``metric`` over learning alone, the largest first."""
+    """Return a figure with a bar for each task's gain in ``metric`` over learning alone, the largest first."""
     ranking = sorted((pair for pair in gains if abs(pair[1]) <= CEILING), key=lambda pair: -pair[1])
     values = np.array([gain for _, gain in ranking])
     positions = np.arange(len(values))
-    named = len(values) <= _MOST_NAMES
+    has_names = len(values) <= _MOST_NAMES
     figure = new_figure(min(11.0, max(5.0, 2 + 0.3 * len(values))), 3.4)
     axes = figure.add_subplot()
-    if named:
+    if has_names:
         axes.bar(positions, values, color=[COLOURS[2] if gain > 0 else RED for gain in values])
         names = [literal(shorten(name, 20), index) for index, (name, _) in enumerate(ranking)]
-        upright = len(names) * (1 + max(map(len, names), default=0)) > 48
-        axes.set_xticks(positions, names, fontsize=8.5, rotation=90 if upright else 0)
+        is_crowded = len(names) * (1 + max(map(len, names), default=0)) > 48
+        axes.set_xticks(positions, names, fontsize=8.5, rotation=90 if is_crowded else 0)
     else:
         axes.stairs(np.maximum(values, 0), fill=True, color=COLOURS[2])
         axes.stairs(np.minimum(values, 0), fill=True, color=RED)
         axes.set_xlabel("tasks, sorted by gain")
-    typical = float(np.median(np.abs(values))) if len(values) else 0.0
-    if typical and np.abs(values).max() > 30 * typical:  # One task in other units would flatten all others.
-        axes.set_yscale("symlog", linthresh=10 ** np.ceil(np.log10(typical)))
+    median_size = float(np.median(np.abs(values))) if len(values) else 0.0
+    if median_size and np.abs(values).max() > 30 * median_size:  # One task in other units would flatten all others.
+        axes.set_yscale("symlog", linthresh=10 ** np.ceil(np.log10(median_size)))
     axes.axhline(0, color="black", linewidth=0.8)
     axes.margins(x=0.01)
     axes.spines[["top", "right"]].set_visible(False)
@@ -47,15 +47,17 @@ def gain_plot(gains: Sequence[tuple[str, float]], metric: str) -> Figure:
 
 
 def calibration_plot(curves: Mapping[str, Sequence[tuple[float, float, float]]], colours: Mapping[str, str]) -> Figure:
-    """Return the reliability diagram of each run, from the predicted share, observed share and rows of its bins."""
+    """Return a reliability diagram of the runs. Each bin of a curve is (predicted share, observed share, rows)."""
     figure = new_figure(4.6, 4.3)
     axes = figure.add_subplot()
     axes.plot([0, 1], [0, 1], color="black", linestyle=":", linewidth=1, label="perfect calibration")
     for name, curve in curves.items():
-        predicted, observed, rows = np.transpose(curve)
+        predicted_shares, observed_shares, rows = np.transpose(curve)
         colour = colours.get(name, COLOURS[0])
-        axes.plot(predicted, observed, color=colour, linewidth=1.4, label=literal(name))
-        axes.scatter(predicted, observed, s=8 + 400 * rows / rows.sum(), color=colour, alpha=0.7, clip_on=False)
+        axes.plot(predicted_shares, observed_shares, color=colour, linewidth=1.4, label=literal(name))
+        axes.scatter(
+            predicted_shares, observed_shares, s=8 + 400 * rows / rows.sum(), color=colour, alpha=0.7, clip_on=False
+        )
     axes.set(xlim=(0, 1), ylim=(0, 1), xlabel="predicted probability", ylabel="observed share", aspect="equal")
     axes.spines[["top", "right"]].set_visible(False)
     figure.legend(loc="outside upper center", ncols=2, frameon=False, fontsize=9)

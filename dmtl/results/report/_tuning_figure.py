@@ -1,4 +1,4 @@
-"""The held-out loss along the paths of ``--tune``."""
+"""The figure of the held-out loss at each value that ``--tune`` has tried."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _MOST_VALUES = 50
 
 
 def draw_searches(searches: Sequence[Search]) -> Figure:
-    """Return a panel for each tuned setting."""
-    shown = searches[:_MOST_PANELS]
-    figure = new_figure(1 + 4 * len(shown), 3.9)
-    for axes, search in zip(figure.subplots(1, len(shown), squeeze=False)[0], shown, strict=True):
+    """Return a figure with a panel for each tuned setting."""
+    first_searches = searches[:_MOST_PANELS]
+    figure = new_figure(1 + 4 * len(first_searches), 3.9)
+    for axes, search in zip(figure.subplots(1, len(first_searches), squeeze=False)[0], first_searches, strict=True):
         style_axes(axes)
         labels = [label for label, loss in search.losses.items() if 0 < loss <= CEILING][:_MOST_VALUES]
         axes.plot([search.losses[label] for label in labels], marker="o", color=COLOURS[0])

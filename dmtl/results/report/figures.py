@@ -38,62 +38,67 @@ __all__ = [
 ]
 
 COLOURS = ("#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#d55e00", "#8c6d1f", "#777777")
-"""the palette of Okabe and Ito for colour-blind readers; black is for the local baseline"""
+"""The palette of Okabe and Ito for colour-blind readers. Black is reserved for the local baseline."""
 STYLES = ("-", "--", "-.", ":")
 RED = "#c1121f"
 MOST_BARS = 24
-"""ranks above which errors are drawn as distributions and not as bars"""
+"""Above this number of ranks, errors are drawn as distributions instead of bars."""
 CEILING = 1e12
-"""larger values are not drawn: a diverged run would hide all others, and matplotlib fails on numbers near infinity"""
+"""Larger values are not drawn: a diverged run would hide all others, and matplotlib fails on numbers near infinity."""
 BASELINE = "local baseline"
 
 
 def errors(summaries: Sequence[RunReport]) -> Figure:
-    """Return test errors by rank, a bar per run and a black line for the baseline; distributions for many ranks."""
-    ranks = max(len(summary.outcomes) for summary in summaries)
-    many = ranks > MOST_BARS
-    figure = new_figure(8 if many else min(16.0, max(6.5, 2 + 0.2 * ranks * len(summaries))), 4.2)
+    """Return a figure of the test errors by rank, with a bar for each run and a black line for the baseline.
+
+    For many ranks the figure shows the distributions of the errors instead.
+    """
+    rank_count = max(len(summary.outcomes) for summary in summaries)
+    has_many_ranks = rank_count > MOST_BARS
+    figure = new_figure(8 if has_many_ranks else min(16.0, max(6.5, 2 + 0.2 * rank_count * len(summaries))), 4.2)
     axes = figure.add_subplot()
     style_axes(axes)
-    (_draw_distribution if many else _draw_bars)(axes, align_tasks(summaries))
+    (_draw_distribution if has_many_ranks else _draw_bars)(axes, align_tasks(summaries))
     add_legend(figure)
     return figure
 
 
 def curves(summaries: Sequence[RunReport]) -> Figure:
-    """Return training loss, test error and disagreement of the honest ranks by round."""
+    """Return a figure of the training loss, test error and disagreement of the honest ranks by round."""
     titles = {"loss": "training loss", "error": _metric(summaries), "disagreement": "disagreement of neighbours"}
-    keys = [key for key in titles if any(np.isfinite(getattr(one.series, key)).any() for one in summaries)] or ["loss"]
+    keys = [key for key in titles if any(np.isfinite(getattr(report.series, key)).any() for report in summaries)] or [
+        "loss"
+    ]
     figure = new_figure(1.5 + 3.5 * len(keys), 3.9)
-    parts = figure.subplots(1, len(keys), squeeze=False)[0]
-    for axes, key in zip(parts, keys, strict=True):
+    panels = figure.subplots(1, len(keys), squeeze=False)[0]
+    for axes, key in zip(panels, keys, strict=True):
         style_axes(axes)
-        for number, summary in enumerate(summaries):
+        for index, summary in enumerate(summaries):
             values = _drawable(getattr(summary.series, key))
-            axes.plot(summary.series.rounds, values, label=literal(summary.name), **_style_line(summaries, number))
-        levels = {round(level, 9) for one in summaries if (level := _average_recorded_baseline(summaries, one))}
+            axes.plot(summary.series.rounds, values, label=literal(summary.name), **_style_line(summaries, index))
+        levels = {round(level, 9) for report in summaries if (level := _average_recorded_baseline(summaries, report))}
         for level in sorted(levels) if key == "error" else ():
             axes.axhline(level, **ALONE_LINE)
         choose_scale(axes)
         axes.set_title(titles[key], fontsize=10)
         axes.set_xlabel("round")
-    if samples := describe_samples(size for summary in summaries for size in summary.series.sampled_rows):
-        figure.suptitle(samples, fontsize=9)
+    if sample_note := describe_samples(size for summary in summaries for size in summary.series.sampled_rows):
+        figure.suptitle(sample_note, fontsize=9)
     add_legend(figure)
     return figure
 
 
-def run_colour(summaries: Sequence[RunReport], number: int) -> str:
+def run_colour(summaries: Sequence[RunReport], index: int) -> str:
     """Return the colour of a run in all figures."""
-    return "black" if _is_baseline(summaries, summaries[number]) else COLOURS[number % len(COLOURS)]
+    return "black" if _is_baseline(summaries, summaries[index]) else COLOURS[index % len(COLOURS)]
 
 
-def _style_line(summaries: Sequence[RunReport], number: int) -> dict[str, Any]:
-    return {"color": run_colour(summaries, number), "linestyle": STYLES[number % len(STYLES)], "linewidth": 1.8}
+def _style_line(summaries: Sequence[RunReport], index: int) -> dict[str, Any]:
+    return {"color": run_colour(summaries, index), "linestyle": STYLES[index % len(STYLES)], "linewidth": 1.8}
 
 
-def _is_baseline(summaries: Sequence[RunReport], one: RunReport) -> bool:
-    return any(summary.baseline == one.name for summary in summaries)
+def _is_baseline(summaries: Sequence[RunReport], report: RunReport) -> bool:
+    return any(summary.baseline == report.name for summary in summaries)
 
 
 def _metric(summaries: Sequence[RunReport]) -> str:
@@ -108,20 +113,20 @@ def metric_text(metric: str) -> str:
 def _draw_bars(axes: Axes, summaries: Sequence[RunReport]) -> None:
     outcomes = [outcome for summary in reversed(summaries) for outcome in summary.outcomes]
     names = {outcome.rank: literal(outcome.label.removeprefix("rank "), outcome.rank) for outcome in outcomes}
-    x_of = {rank: float(number) for number, rank in enumerate(sorted(names))}
-    drawn = [number for number, summary in enumerate(summaries) if not _is_baseline(summaries, summary)]
-    width = 0.8 / max(1, len(drawn))
+    x_by_rank = {rank: float(index) for index, rank in enumerate(sorted(names))}
+    bar_run_indices = [index for index, summary in enumerate(summaries) if not _is_baseline(summaries, summary)]
+    width = 0.8 / max(1, len(bar_run_indices))
     for summary in summaries:
         if _is_baseline(summaries, summary):
-            _draw_baseline(axes, _drawable_errors(summary.outcomes), x_of, 0.88)
-    for position, number in enumerate(drawn):
-        shift = (position - (len(drawn) - 1) / 2) * width
-        at = {rank: x + shift for rank, x in x_of.items()}
-        _draw_run_bars(axes, summaries[number], run_colour(summaries, number), width * 0.92, at)
-        if recorded := _list_recorded_baseline(summaries, summaries[number]):
-            _draw_baseline(axes, recorded, at, width)
-    axes.set_xticks(list(x_of.values()), [names[rank] for rank in x_of])
-    axes.set_xlim(-0.6, len(x_of) - 0.4)
+            _draw_baseline(axes, _drawable_errors(summary.outcomes), x_by_rank, 0.88)
+    for position, index in enumerate(bar_run_indices):
+        shift = (position - (len(bar_run_indices) - 1) / 2) * width
+        bar_positions = {rank: x + shift for rank, x in x_by_rank.items()}
+        _draw_run_bars(axes, summaries[index], run_colour(summaries, index), width * 0.92, bar_positions)
+        if baseline_errors := _list_recorded_baseline(summaries, summaries[index]):
+            _draw_baseline(axes, baseline_errors, bar_positions, width)
+    axes.set_xticks(list(x_by_rank.values()), [names[rank] for rank in x_by_rank])
+    axes.set_xlim(-0.6, len(x_by_rank) - 0.4)
     if max(map(len, names.values())) > 4:
         axes.tick_params(axis="x", rotation=40)
     axes.set_xlabel("task (one per rank)")
@@ -148,37 +153,49 @@ def _list_recorded_baseline(summaries: Sequence[RunReport], run: RunReport) -> d
 
 def _average_recorded_baseline(summaries: Sequence[RunReport], run: RunReport) -> float | None:
     """Return the mean error of learning alone, if the run has recorded it for every honest rank."""
-    recorded = _list_recorded_baseline(summaries, run)
-    is_whole = len(recorded) == sum(one.error is not None and not one.byzantine for one in run.outcomes)
-    return mean(recorded.values()) if is_whole else None
+    baseline_errors = _list_recorded_baseline(summaries, run)
+    has_all_ranks = len(baseline_errors) == sum(
+        outcome.error is not None and not outcome.byzantine for outcome in run.outcomes
+    )
+    return mean(baseline_errors.values()) if has_all_ranks else None
 
 
-def _draw_baseline(axes: Axes, heights: Mapping[int, float], x_of: Mapping[int, float], width: float) -> None:
-    left = np.array([x_of[rank] - width / 2 for rank in heights])
-    axes.hlines(list(heights.values()), left, left + width, color="black", linewidth=2, label=BASELINE, zorder=3)
+def _draw_baseline(axes: Axes, heights: Mapping[int, float], x_by_rank: Mapping[int, float], width: float) -> None:
+    left_ends = np.array([x_by_rank[rank] - width / 2 for rank in heights])
+    axes.hlines(
+        list(heights.values()), left_ends, left_ends + width, color="black", linewidth=2, label=BASELINE, zorder=3
+    )
 
 
-def _draw_run_bars(axes: Axes, summary: RunReport, colour: str, width: float, at: Mapping[int, float]) -> None:
+def _draw_run_bars(axes: Axes, summary: RunReport, colour: str, width: float, x_by_rank: Mapping[int, float]) -> None:
     """Draw the bars of one run; those of Byzantine ranks are hollow and have a red square on top."""
-    honest = _drawable_errors([outcome for outcome in summary.outcomes if not outcome.byzantine])
-    if honest:
-        axes.bar([at[rank] for rank in honest], list(honest.values()), width, color=colour, label=literal(summary.name))
-    byzantine = _drawable_errors([outcome for outcome in summary.outcomes if outcome.byzantine])
-    if byzantine:
-        x = [at[rank] for rank in byzantine]
-        heights = list(byzantine.values())
+    honest_errors = _drawable_errors([outcome for outcome in summary.outcomes if not outcome.byzantine])
+    if honest_errors:
+        axes.bar(
+            [x_by_rank[rank] for rank in honest_errors],
+            list(honest_errors.values()),
+            width,
+            color=colour,
+            label=literal(summary.name),
+        )
+    byzantine_errors = _drawable_errors([outcome for outcome in summary.outcomes if outcome.byzantine])
+    if byzantine_errors:
+        x = [x_by_rank[rank] for rank in byzantine_errors]
+        heights = list(byzantine_errors.values())
         axes.bar(x, heights, width, color="white", edgecolor=colour, hatch="////")
         axes.scatter(x, heights, marker="s", s=26, color=RED, edgecolors="white", zorder=4, label="Byzantine")
 
 
 def _draw_distribution(axes: Axes, summaries: Sequence[RunReport]) -> None:
     """Draw for each run the cumulative distribution of the honest ranks' errors."""
-    for number, summary in enumerate(summaries):
-        honest = list(_drawable_errors([outcome for outcome in summary.outcomes if not outcome.byzantine]).values())
-        if honest:
-            axes.ecdf(honest, label=literal(summary.name), **_style_line(summaries, number))
-        if recorded := _list_recorded_baseline(summaries, summary):
-            axes.ecdf(list(recorded.values()), label=BASELINE, color="black")
+    for index, summary in enumerate(summaries):
+        honest_errors = list(
+            _drawable_errors([outcome for outcome in summary.outcomes if not outcome.byzantine]).values()
+        )
+        if honest_errors:
+            axes.ecdf(honest_errors, label=literal(summary.name), **_style_line(summaries, index))
+        if baseline_errors := _list_recorded_baseline(summaries, summary):
+            axes.ecdf(list(baseline_errors.values()), label=BASELINE, color="black")
     values = [value for summary in summaries for value in _drawable_errors(summary.outcomes).values()]
     if values and min(values) > 0 and max(values) > 30 * float(np.median(values)):
         axes.set_xscale("log")
@@ -187,21 +204,21 @@ def _draw_distribution(axes: Axes, summaries: Sequence[RunReport]) -> None:
 
 
 def streams(summaries: Sequence[RunReport]) -> Figure | None:
-    """Return errors on new rows by round, over all rows and over a window; None if no run has a stream."""
-    shown = [(number, one.name, one.online) for number, one in enumerate(summaries) if one.online]
-    if not shown:
+    """Return a figure of the errors on new rows by round, cumulative and windowed, or None if no run has a stream."""
+    stream_runs = [(index, summary.name, summary.online) for index, summary in enumerate(summaries) if summary.online]
+    if not stream_runs:
         return None
     figure = new_figure(9, 3.9)
-    parts = figure.subplots(1, 2)
+    panels = figure.subplots(1, 2)
     titles = ("error on new rows, all rounds so far", "error on new rows, last 50 rounds")
-    for axes, key, title in zip(parts, ("cumulative", "windowed"), titles, strict=True):
+    for axes, key, title in zip(panels, ("cumulative", "windowed"), titles, strict=True):
         style_axes(axes)
-        for number, name, online in shown:
+        for index, name, online in stream_runs:
             spread = getattr(online, key)
-            middle, low, high = (_drawable(values) for values in (spread.mean, spread.low, spread.high))
-            style = _style_line(summaries, number)
-            axes.plot(spread.rounds, middle, label=literal(name), **style)
-            axes.fill_between(spread.rounds, low, high, color=style["color"], alpha=0.15, linewidth=0)
+            means, lows, highs = (_drawable(values) for values in (spread.mean, spread.low, spread.high))
+            style = _style_line(summaries, index)
+            axes.plot(spread.rounds, means, label=literal(name), **style)
+            axes.fill_between(spread.rounds, lows, highs, color=style["color"], alpha=0.15, linewidth=0)
         choose_scale(axes)
         axes.set_title(title, fontsize=10)
         axes.set_xlabel("round")
@@ -210,5 +227,5 @@ def streams(summaries: Sequence[RunReport]) -> Figure | None:
 
 
 def _drawable(values: Sequence[float]) -> NDArray[np.float64]:
-    """Return values with NaN in place of those above the ceiling."""
+    """Return the values with NaN in place of those above ``CEILING``."""
     return np.where(np.greater(values, CEILING), np.nan, values)

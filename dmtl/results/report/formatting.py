@@ -1,4 +1,4 @@
-"""How the terminal tables and the page write numbers and names of components."""
+"""Formats numbers and names of components for the terminal tables and the HTML page."""
 
 from __future__ import annotations
 
@@ -35,22 +35,22 @@ __all__ = [
 ]
 
 WIDTH = 80
-"""columns of output where nobody says how wide it is: in a batch log or a pipe"""
+"""The width of the output in characters if it is unknown, as in a batch log or a pipe."""
 MANY_RANKS = 20
-"""ranks above which quartiles replace the errors of single ranks"""
+"""Above this number of ranks, quartiles replace the errors of single ranks."""
 MANY_RUNS = 24
-"""runs above which only the table of screens and attacks is shown, if there is one"""
+"""Above this number of runs, only the table of screens and attacks is shown, if there is one."""
 
 
 def console() -> Console:
-    """Return standard output, plain if it is not a terminal."""
+    """Return a console for standard output, which prints plain text if the output is not a terminal."""
     from rich.console import Console
 
     return Console(markup=False, highlight=False, emoji=False, width=terminal_width())
 
 
 def terminal_width() -> int:
-    """Return the columns of the terminal, or those that the variable COLUMNS says."""
+    """Return the width of the terminal in characters, or the value of the environment variable COLUMNS."""
     return get_terminal_size((WIDTH, 0)).columns
 
 
@@ -59,32 +59,36 @@ def fold_to_terminal(text: str, indent: str = "") -> str:
     return fill(text, terminal_width(), subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 
 
-def divide_columns(widths: Sequence[int], keys: int, most: int, gap: int) -> list[list[int]]:
-    """Divide the columns of a table that is too wide among several that are at most ``most`` wide, if they can be.
+def divide_columns(widths: Sequence[int], key_columns: int, max_width: int, gap: int) -> list[list[int]]:
+    """Return the column indices of several tables that are at most ``max_width`` wide, as far as that is possible.
 
-    The first ``keys`` columns name the rows and are in all of them; ``gap`` is the space between two columns.
+    The first ``key_columns`` columns name the rows and are repeated in every table. ``gap`` is the space between two
+    columns.
     """
-    tables = [list(range(keys))]
-    for column in range(keys, len(widths)):
-        if len(tables[-1]) > keys and sum(widths[each] + gap for each in (*tables[-1], column)) - gap > most:
-            tables.append(list(range(keys)))
+    tables = [list(range(key_columns))]
+    for column in range(key_columns, len(widths)):
+        if (
+            len(tables[-1]) > key_columns
+            and sum(widths[index] + gap for index in (*tables[-1], column)) - gap > max_width
+        ):
+            tables.append(list(range(key_columns)))
         tables[-1].append(column)
     return tables
 
 
 def number(value: float | None, sign: bool = False) -> str:
-    """Return about three digits of a number, at most seven characters; '-' for None."""
+    """Return a number with about three digits and at most seven characters, or '-' for None."""
     if value is None:
         return "-"
-    size = abs(value)
+    magnitude = abs(value)
     if value == 0:
-        form = ".0f"
-    elif not 1e-3 <= size < 1e5:
-        form = ".0e"
+        format_code = ".0f"
+    elif not 1e-3 <= magnitude < 1e5:
+        format_code = ".0e"
     else:
-        decimals = sum(size < power for power in (1, 10, 100))
-        form = f".{decimals}f"
-    return f"{value:+{form}}" if sign else f"{value:{form}}"
+        decimals = sum(magnitude < power for power in (1, 10, 100))
+        format_code = f".{decimals}f"
+    return f"{value:+{format_code}}" if sign else f"{value:{format_code}}"
 
 
 def name_metric(metric: str) -> str:
@@ -95,33 +99,37 @@ def name_metric(metric: str) -> str:
 
 
 def significant(value: float | None) -> str:
-    """Return four significant digits of an estimate, whatever its units; '-' for None."""
+    """Return an estimate with four significant digits, whatever its units, or '-' for None."""
     if value is None:
         return "-"
     return f"{value:,.0f}" if 1e3 <= abs(value) < 1e9 else f"{value:.4g}"
 
 
-def shorten(name: str, most: int = 28) -> str:
-    """Return a name of at most ``most`` characters for a figure; its end is kept, where names often differ."""
-    return name if len(name) <= most else f"{name[: most // 2]}…{name[most // 2 + 1 - most :]}"
+def shorten(name: str, max_length: int = 28) -> str:
+    """Return a name cut to ``max_length`` characters for a figure. Its end, where names often differ, is kept."""
+    return name if len(name) <= max_length else f"{name[: max_length // 2]}…{name[max_length // 2 + 1 - max_length :]}"
 
 
 def short(spec: str) -> str:
-    """Return the names of components joined by +, without their settings; of the user's own code that of the class."""
+    """Return the names in a spec joined by +, without their settings. User code is named by its class."""
     if is_variant(method := {"name": spec.partition(":")[0], "screened": "screened=True" in spec}):
         return name_method(method)
     parts = [part.split(":") for part in spec.split("+")]
     return "+".join(part[1] if "." in part[0] and part[1:] else part[0] for part in parts) or "-"
 
 
-def join_names(names: Sequence[str], most: int = 4) -> str:
-    """Return names for a sentence, at most ``most`` of them."""
-    shown = list(names) if len(names) <= most else [*names[: most - 1], f"{len(names) - most + 1} other runs"]
-    return f"{', '.join(shown[:-1])} and {shown[-1]}" if len(shown) > 1 else shown[0]
+def join_names(names: Sequence[str], max_names: int = 4) -> str:
+    """Return the names of runs as a list for a sentence, with at most ``max_names`` items."""
+    items = (
+        list(names)
+        if len(names) <= max_names
+        else [*names[: max_names - 1], f"{len(names) - max_names + 1} other runs"]
+    )
+    return f"{', '.join(items[:-1])} and {items[-1]}" if len(items) > 1 else items[0]
 
 
 def held_out_note(summaries: Sequence[RunReport]) -> str:
-    """Return a sentence on the runs that learnt from fewer rows than others; empty if there are none."""
+    """Return a sentence on the runs that learnt from fewer rows than others, or an empty string if there are none."""
     names: dict[float, list[str]] = {}
     for summary in summaries:
         names.setdefault(summary.held_out or 0.0, []).append(summary.name)

@@ -17,47 +17,49 @@ from dmtl.results.report.summary import RunReport, difference, mean
 __all__ = ["NO_ATTACK", "Grid", "grid"]
 
 NO_ATTACK = "no attack"
-"""the column of runs without Byzantine ranks"""
+"""The name of the column of runs without Byzantine ranks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Grid:
-    """Errors by screen and attack; one key per field in the JSON."""
+    """A table of errors by screen and attack. Each field is a key in the JSON output."""
 
     metric: str
-    """what the errors are"""
+    """The name of the metric of the errors."""
     rows: tuple[str, ...]
-    """screens, with settings or method where two rows would else have the same name"""
+    """The names of the screens, with settings or method where two rows would otherwise have the same name."""
     columns: tuple[str, ...]
-    """attacks; runs without Byzantine ranks come first"""
+    """The names of the attacks. The column of runs without Byzantine ranks comes first."""
     errors: tuple[tuple[float | None, ...], ...]
-    """mean error of the honest ranks, a tuple per screen; None without a run, not finite where one diverged"""
+    """The honest ranks' mean errors, a tuple per screen. A cell is None without a run, and not finite if diverged."""
     runs: tuple[tuple[int, ...], ...]
-    """number of runs in each mean"""
+    """The number of runs in each mean."""
     baseline: tuple[float | None, ...]
-    """mean error of the local baseline over the ranks that are honest in a column; None without a baseline"""
+    """For each column, the local baseline's mean error over the honest ranks, or None without a baseline."""
     cost_without_attack: tuple[float | None, ...]
-    """error of each screen - error of the plain average with the same method, both without Byzantine ranks"""
+    """The error of each screen minus that of the plain average with the same method, both without Byzantine ranks."""
     unpersonalised: tuple[tuple[float | None, ...], ...] = ()
-    """``errors`` before personalising, or None; empty if no run has personalised"""
+    """The ``errors`` before personalising, with None where there are none. It is empty if no run has personalised."""
 
     def format_cell(self, row: int, column: int) -> str:
-        """Return an error, and in brackets that before personalising."""
-        before = self.unpersonalised[row][column] if self.unpersonalised else None
-        return number(self.errors[row][column]) + ("" if before is None else f" ({number(before)})")
+        """Return the error of a cell as text, followed in brackets by the error before personalising."""
+        unpersonalised_error = self.unpersonalised[row][column] if self.unpersonalised else None
+        return number(self.errors[row][column]) + (
+            "" if unpersonalised_error is None else f" ({number(unpersonalised_error)})"
+        )
 
     def explain_brackets(self) -> str:
-        """Return what the brackets mean, if there are any."""
+        """Return a sentence that explains the brackets in the cells, or an empty string if there are none."""
         return "In brackets: the error of the screen alone, before personalising." if self.unpersonalised else ""
 
     def plain(self) -> dict[str, Any]:
-        """Return it as JSON can hold it."""
-        plain: dict[str, Any] = json_value(asdict(self))
-        return plain
+        """Return the table as a dictionary that JSON can hold."""
+        fields: dict[str, Any] = json_value(asdict(self))
+        return fields
 
 
 def grid(summaries: Sequence[RunReport]) -> Grid | None:
-    """Return the table of all runs with messages; None if no two of them share a screen or an attack."""
+    """Return the table of all runs that send messages, or None if no two of them share a screen or an attack."""
     runs = [summary for summary in summaries if short(summary.algorithm) != "local"]
     methods = _name_methods(runs)
     screens = _name_briefly([run.screen for run in runs])
@@ -68,71 +70,81 @@ def grid(summaries: Sequence[RunReport]) -> Grid | None:
     cells: dict[tuple[tuple[str, str], str], list[RunReport]] = {}
     for run, row, column in zip(runs, rows, columns, strict=True):
         cells.setdefault((row, column), []).append(run)
-    by_row = Counter(row for row, _ in cells)
-    by_column = Counter(column for _, column in cells)
-    if max([*by_row.values(), *by_column.values()], default=0) < 2:
+    cells_per_row = Counter(row for row, _ in cells)
+    cells_per_column = Counter(column for _, column in cells)
+    if max([*cells_per_row.values(), *cells_per_column.values()], default=0) < 2:
         return None
-    down = list(dict.fromkeys(rows))
-    across = sorted(dict.fromkeys(columns), key=lambda name: name != NO_ATTACK)
-    errors = [[mean(run.error for run in cells.get((row, column), ())) for column in across] for row in down]
-    unattacked = {row: mean(run.error for run in cells.get((row, NO_ATTACK), ())) for row in down}
-    unpersonalised = tuple(
-        tuple(mean(run.unpersonalised_error for run in cells.get((row, column), ())) for column in across)
-        for row in down
+    row_keys = list(dict.fromkeys(rows))
+    column_names = sorted(dict.fromkeys(columns), key=lambda name: name != NO_ATTACK)
+    errors = [[mean(run.error for run in cells.get((row, column), ())) for column in column_names] for row in row_keys]
+    errors_without_attack = {row: mean(run.error for run in cells.get((row, NO_ATTACK), ())) for row in row_keys}
+    unpersonalised_errors = tuple(
+        tuple(mean(run.unpersonalised_error for run in cells.get((row, column), ())) for column in column_names)
+        for row in row_keys
     )
     return Grid(
         metric=", ".join(dict.fromkeys(run.metric for run in runs if run.metric)),
-        rows=tuple(screen if len(set(methods)) == 1 else f"{method}, {screen}" for method, screen in down),
-        columns=tuple(across),
+        rows=tuple(screen if len(set(methods)) == 1 else f"{method}, {screen}" for method, screen in row_keys),
+        columns=tuple(column_names),
         errors=tuple(map(tuple, errors)),
-        unpersonalised=unpersonalised if any(is_personalised) else (),
-        runs=tuple(tuple(len(cells.get((row, column), ())) for column in across) for row in down),
+        unpersonalised=unpersonalised_errors if any(is_personalised) else (),
+        runs=tuple(tuple(len(cells.get((row, column), ())) for column in column_names) for row in row_keys),
         baseline=tuple(
             _mean_baseline([run for run, name in zip(runs, columns, strict=True) if name == column])
-            for column in across
+            for column in column_names
         ),
         cost_without_attack=tuple(
-            difference(unattacked[row], unattacked.get((row[0], "average"), unattacked.get((row[0], BUILT_IN))))
-            for row in down
+            difference(
+                errors_without_attack[row],
+                errors_without_attack.get((row[0], "average"), errors_without_attack.get((row[0], BUILT_IN))),
+            )
+            for row in row_keys
         ),
     )
 
 
 def _name_methods(runs: Sequence[RunReport]) -> list[str]:
-    """Return the algorithms, with their maps of features."""
-    maps = _name_briefly([run.features or "" for run in runs])
-    named = zip(_name_by_differences([run.algorithm for run in runs]), runs, maps, strict=True)
-    return [f"{algorithm} on {features}" if run.features else algorithm for algorithm, run, features in named]
+    """Return the name of each run's algorithm, with its feature map if it has one."""
+    feature_maps = _name_briefly([run.features or "" for run in runs])
+    entries = zip(_name_by_differences([run.algorithm for run in runs]), runs, feature_maps, strict=True)
+    return [f"{algorithm} on {features}" if run.features else algorithm for algorithm, run, features in entries]
 
 
 def _name_attacks(runs: Sequence[RunReport]) -> list[str]:
-    """Return the attacks, with the number of Byzantine ranks if that differs between runs."""
+    """Return the name of each run's attack, with the number of Byzantine ranks if that differs between runs."""
     attacks = _name_briefly([run.attack.replace(" ", "+") for run in runs])
-    several = len({run.byzantine for run in runs if run.byzantine}) > 1
-    named = [f"{run.byzantine} {attack}" if several else attack for run, attack in zip(runs, attacks, strict=True)]
-    return [name if run.byzantine else NO_ATTACK for run, name in zip(runs, named, strict=True)]
+    has_different_counts = len({run.byzantine for run in runs if run.byzantine}) > 1
+    names = [
+        f"{run.byzantine} {attack}" if has_different_counts else attack
+        for run, attack in zip(runs, attacks, strict=True)
+    ]
+    return [name if run.byzantine else NO_ATTACK for run, name in zip(runs, names, strict=True)]
 
 
 def _name_briefly(specs: Sequence[str]) -> list[str]:
-    """Return names without settings where these are unique, else whole specs."""
-    specs_of: dict[str, set[str]] = {}
+    """Return each spec without its settings if that name is unique, and otherwise in full."""
+    specs_by_name: dict[str, set[str]] = {}
     for spec in specs:
-        specs_of.setdefault(short(spec), set()).add(spec)
-    return [short(spec) if len(specs_of[short(spec)]) == 1 else spec for spec in specs]
+        specs_by_name.setdefault(short(spec), set()).add(spec)
+    return [short(spec) if len(specs_by_name[short(spec)]) == 1 else spec for spec in specs]
 
 
 def _name_by_differences(specs: Sequence[str]) -> list[str]:
-    """Return methods with only the settings that tell them apart. A shared default would read as a choice."""
+    """Return the methods with only the settings that distinguish them. A shared default would read as a choice."""
     settings = {spec: re.findall(r"[^,:()]+=(?:\([^)]*\)+|\[[^]]*]+|[^,])*", spec) for spec in specs}
     names = {}
-    for spec, own in settings.items():
-        namesakes = [theirs for other, theirs in settings.items() if short(other) == short(spec)]
-        differing = ",".join(setting for setting in own if any(setting not in theirs for theirs in namesakes))
-        names[spec] = f"{short(spec)}:{differing}" if differing else short(spec)
+    for spec, spec_settings in settings.items():
+        namesakes = [
+            rival_settings for rival_spec, rival_settings in settings.items() if short(rival_spec) == short(spec)
+        ]
+        differences = ",".join(
+            setting for setting in spec_settings if any(setting not in rival_settings for rival_settings in namesakes)
+        )
+        names[spec] = f"{short(spec)}:{differences}" if differences else short(spec)
     return [names[spec] for spec in specs] if len({*names.values()}) == len(names) else _name_briefly(specs)
 
 
 def _mean_baseline(runs: Sequence[RunReport]) -> float | None:
-    """Return the mean baseline error: error + gain, each a mean over the same honest ranks."""
+    """Return the mean baseline error of the runs. For one run it is error + gain, both over the same honest ranks."""
     errors = [run.error + run.gain for run in runs if run.error is not None and run.gain is not None]
     return mean(value for value in errors if isfinite(value))

@@ -21,11 +21,11 @@ __all__ = ["heat_map"]
 Errors = NDArray[np.float64]
 
 SATURATION = 2.0
-"""multiple of the baseline error at which the colour of an excess error saturates: larger excesses mean divergence"""
+"""The colour of an excess error saturates at this multiple of the baseline error. Larger excesses mean divergence."""
 
 
 def heat_map(grid: Grid) -> Figure:
-    """Return a cell per screen and attack; with a local baseline, blue is better than it and red is worse."""
+    """Return a figure with a cell per screen and attack. Blue is better than the local baseline, and red is worse."""
     from matplotlib import colormaps
     from matplotlib.cm import ScalarMappable
 
@@ -35,10 +35,10 @@ def heat_map(grid: Grid) -> Figure:
     figure = new_figure(min(36.0, max(5.0, width)), min(24.0, max(3.0, height)))
     axes = figure.add_subplot()
     baseline = _baseline(grid)
-    shown, (low, high) = _shades(values, baseline)
+    shades, (low, high) = _shades(values, baseline)
     colours = colormaps["viridis" if baseline is None else "RdBu_r"].with_extremes(bad="#e4e4e4")
-    image = axes.imshow(np.ma.masked_invalid(shown), cmap=colours, vmin=low, vmax=high, aspect="auto")
-    _write_numbers(axes, values, (shown - low) / (high - low), dark_ends=baseline is not None)
+    image = axes.imshow(np.ma.masked_invalid(shades), cmap=colours, vmin=low, vmax=high, aspect="auto")
+    _write_numbers(axes, values, (shades - low) / (high - low), dark_ends=baseline is not None)
     axes.set_xticks(range(len(grid.columns)), [literal(name) for name in grid.columns], rotation=35, ha="right")
     axes.set_yticks(range(len(rows)), [literal(name) for name in rows])
     axes.tick_params(length=0)
@@ -46,18 +46,21 @@ def heat_map(grid: Grid) -> Figure:
     if baseline is not None:
         axes.axhline(len(grid.rows) - 0.5, color="black", linewidth=1.2)
     name = metric_text(grid.metric)
-    bar = figure.colorbar(ScalarMappable(image.norm, colours), ax=axes, extend="max")
-    bar.set_label(name if baseline is None else f"{name} - local baseline")
+    colour_bar = figure.colorbar(ScalarMappable(image.norm, colours), ax=axes, extend="max")
+    colour_bar.set_label(name if baseline is None else f"{name} - local baseline")
     return figure
 
 
 def _rows(grid: Grid) -> tuple[list[str], Errors]:
-    """Return names and errors (r, c) of all rows, the baseline last; NaN without a run, infinity where one diverged."""
-    named = list(zip(grid.rows, grid.errors, strict=True))
+    """Return the names of all rows and their errors, with shape (r, c); the baseline is the last row.
+
+    An error is NaN if its cell has no run, and infinite if a run diverged.
+    """
+    named_rows = list(zip(grid.rows, grid.errors, strict=True))
     if _baseline(grid) is not None:
-        named.append((BASELINE, grid.baseline))
-    values = [[*map(_as_number, line)] for _, line in named]
-    return [name for name, _ in named], np.array(values, dtype=np.float64)
+        named_rows.append((BASELINE, grid.baseline))
+    values = [[*map(_as_number, line)] for _, line in named_rows]
+    return [name for name, _ in named_rows], np.array(values, dtype=np.float64)
 
 
 def _as_number(error: float | None) -> float:
@@ -67,21 +70,21 @@ def _as_number(error: float | None) -> float:
 
 
 def _baseline(grid: Grid) -> Errors | None:
-    """Return the baseline error of each column (c,); where a column has none, the mean of the others."""
-    known = [value for value in grid.baseline if value is not None]
-    if not known:
+    """Return the baseline error of each column, (c,), or None. A column without one gets the mean of the others."""
+    errors = [value for value in grid.baseline if value is not None]
+    if not errors:
         return None
-    return np.array([sum(known) / len(known) if value is None else value for value in grid.baseline])
+    return np.array([sum(errors) / len(errors) if value is None else value for value in grid.baseline])
 
 
 def _shades(values: Errors, baseline: Errors | None) -> tuple[Errors, tuple[float, float]]:
     """Return the value that colours each cell, and the range of the colours."""
-    known = values[np.isfinite(values)]
+    finite_values = values[np.isfinite(values)]
     if baseline is None:
-        if not len(known):
+        if not len(finite_values):
             return np.minimum(values, 1.0), (0.0, 1.0)
-        low = float(known.min())
-        high = max(min(float(known.max()), (1 + SATURATION) * float(np.median(known))), low + 1e-9)
+        low = float(finite_values.min())
+        high = max(min(float(finite_values.max()), (1 + SATURATION) * float(np.median(finite_values))), low + 1e-9)
         return np.minimum(values, high), (low, high)
     excess = np.minimum(values - baseline, SATURATION * np.abs(baseline))
     span = max(float(np.nanmax(np.abs(excess), initial=0.0)), 1e-9)
@@ -94,6 +97,6 @@ def _write_numbers(axes: Axes, values: Errors, shade: Errors, dark_ends: bool) -
         if np.isnan(value):
             continue
         level = float(shade[row, column])
-        dark = abs(level - 0.5) > 0.33 if dark_ends else level < 0.5
+        is_dark = abs(level - 0.5) > 0.33 if dark_ends else level < 0.5
         text = number(value) if np.isfinite(value) else "diverged"
-        axes.text(column, row, text, ha="center", va="center", fontsize=9, color="white" if dark else "#1b1b1f")
+        axes.text(column, row, text, ha="center", va="center", fontsize=9, color="white" if is_dark else "#1b1b1f")

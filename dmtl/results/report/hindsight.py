@@ -1,6 +1,6 @@
-"""Finds the best fixed models for a stream in hindsight, which regret compares a run with.
+"""Finds the best fixed models for a stream in hindsight, against which the regret of a run is measured.
 
-The rows of the stream are not in the files of a run. They are made again from config.toml.
+The rows of the stream are not in the files of a run. They are rebuilt from config.toml.
 """
 
 from __future__ import annotations
@@ -31,27 +31,27 @@ LINEAR = "hinge, least-squares, logistic and softmax"
 Linear = HingeTask | LeastSquaresTask | LogisticTask | SoftmaxTask
 
 RIDGE = 1e-6
-"""weight of |w|^2 / 2, which keeps the minimiser finite on separable classes"""
+"""The weight of |w|^2 / 2, which keeps the minimiser finite on separable classes."""
 SMOOTHINGS = (1.0, 0.1, 0.01, 0.001)
-"""decreasing widths of the smoothed kink of the hinge loss; each solution is the start of the next"""
+"""The decreasing widths over which the kink of the hinge loss is smoothed. Each solution warm-starts the next."""
 MOST_WORK = 2e9
-"""products of numbers in one Newton step above which a report would take minutes"""
+"""With more multiplications than this in one Newton step, a report would take minutes."""
 
 
 MOST_MEMORY = 2**31
 MOST_SECONDS = 30.0
-"""what the data may need when they are made again: the settings may be somebody else's"""
+"""The limits on memory and time for rebuilding the data, since the settings may be somebody else's."""
 
 
 class Hindsight(NamedTuple):
-    """Sums of losses of the best fixed models over the rows of all honest ranks."""
+    """The summed losses of the best fixed models over the rows of all honest ranks."""
 
     common: float | None
-    """of one model for all ranks; None if the models of the ranks differ in length"""
+    """The loss of one model for all ranks, or None if the models of the ranks differ in length."""
     local: float | None
-    """of one model per rank"""
+    """The loss with a separate model for each rank."""
     unknown: str
-    """why both are unknown; empty if they are known"""
+    """The reason why both losses are unknown, or an empty string if they are known."""
 
 
 def hindsight(run: Run, rows: dict[int, int]) -> Hindsight:
@@ -63,12 +63,12 @@ def hindsight(run: Run, rows: dict[int, int]) -> Hindsight:
     try:
         with checked(refuse_code), limit_resources(MOST_MEMORY, MOST_SECONDS):
             tasks = _rebuild_tasks(run, rows)
-        work = sum(float(task.parts.train.x.size) * task.parts.train.x.shape[1] for task in tasks)
-        if work > MOST_WORK:
-            return _unknown(f"a Newton step would take {work:.0e} multiplications, too many for a report")
-        local = sum(minimum_loss(task) for task in tasks)
-        same = len({(type(task), task.dim) for task in tasks}) == 1
-        return Hindsight(minimum_loss(pool_tasks(tasks)) if same else None, local, "")
+        multiplications = sum(float(task.parts.train.x.size) * task.parts.train.x.shape[1] for task in tasks)
+        if multiplications > MOST_WORK:
+            return _unknown(f"a Newton step would take {multiplications:.0e} multiplications, too many for a report")
+        local_loss = sum(minimum_loss(task) for task in tasks)
+        has_one_model_shape = len({(type(task), task.dim) for task in tasks}) == 1
+        return Hindsight(minimum_loss(pool_tasks(tasks)) if has_one_model_shape else None, local_loss, "")
     except NotImplementedError as error:
         return _unknown(str(error))
     except MemoryError:
@@ -77,23 +77,23 @@ def hindsight(run: Run, rows: dict[int, int]) -> Hindsight:
         return _unknown(f"the data cannot be made again: {error}")
 
 
-def _unknown(why: str) -> Hindsight:
-    return Hindsight(None, None, why.strip().rstrip("."))
+def _unknown(reason: str) -> Hindsight:
+    return Hindsight(None, None, reason.strip().rstrip("."))
 
 
 def _rebuild_tasks(run: Run, rows: dict[int, int]) -> list[Linear]:
-    """Return each rank's task without the ridge, on the rows that it has had."""
+    """Return each rank's task without its ridge penalty, on the rows that the rank has drawn from its stream."""
     from dmtl.experiment.config import load
     from dmtl.experiment.plan import plan as make_plan
     from dmtl.results.earlier.digests import has_data
 
     plan = make_plan(load({**run.config, "force": True}), run.size)
-    known = {str(rank.start.get("identity")) for rank in run.ranks if rank.start.get("identity")}
-    if not all(has_data(plan, stored, run.folder) for stored in known):
+    digests = {str(rank.start.get("identity")) for rank in run.ranks if rank.start.get("identity")}
+    if not all(has_data(plan, digest, run.folder) for digest in digests):
         raise ValueError("they differ from those of the run")
-    bound: Any = plan.task
-    names = {field.name for field in fields(bound)}
-    settings = replace(bound, **{name: 0 for name in ("l2", "batch") if name in names})
+    planned_task: Any = plan.task
+    names = {field.name for field in fields(planned_task)}
+    settings = replace(planned_task, **{name: 0 for name in ("l2", "batch") if name in names})
     tasks = []
     for rank, count in rows.items():
         task = settings.build(plan.dataset(rank))
@@ -119,10 +119,10 @@ def _in_double_precision(task: Linear) -> Linear:
 
 
 def pool_tasks(tasks: Sequence[Linear]) -> Linear:
-    """Return one task with the rows of all."""
-    first = tasks[0]
+    """Return one task with the training rows of all ``tasks``."""
+    first_task = tasks[0]
     train = Part(*(np.concatenate(parts) for parts in zip(*(task.parts.train for task in tasks), strict=True)))
-    return replace(first, parts=first.parts._replace(train=train, half=None))
+    return replace(first_task, parts=first_task.parts._replace(train=train, half=None))
 
 
 def minimum_loss(task: Linear) -> float:
@@ -158,16 +158,16 @@ def _smooth_hinge(x: Mat, y: Vec, tau: float) -> Function:
     count = len(y)
     ridge = RIDGE * np.eye(x.shape[1])
 
-    def scale_loss(w: Vec) -> Vec:
+    def compute_scaled_slack(w: Vec) -> Vec:
         loss: Vec = (1 - y * (x @ w)) / tau
         return loss
 
     def sigmoid(w: Vec) -> Vec:
-        value: Vec = 0.5 * (1 + np.tanh(scale_loss(w) / 2))
+        value: Vec = 0.5 * (1 + np.tanh(compute_scaled_slack(w) / 2))
         return value
 
     def value(w: Vec) -> float:
-        return float(np.mean(tau * np.logaddexp(0, scale_loss(w)))) + RIDGE / 2 * float(w @ w)
+        return float(np.mean(tau * np.logaddexp(0, compute_scaled_slack(w)))) + RIDGE / 2 * float(w @ w)
 
     def gradient(w: Vec) -> Vec:
         slope: Vec = RIDGE * w - x.T @ (y * sigmoid(w)) / count
@@ -181,6 +181,6 @@ def _smooth_hinge(x: Mat, y: Vec, tau: float) -> Function:
 
 
 def rows_of(ranks: Sequence[RankRun]) -> dict[int, int]:
-    """Return the number of rows that each rank has had from its stream, without ranks that have had none."""
+    """Return the number of rows that each rank has drawn from its stream; ranks that have drawn none are left out."""
     counts = {rank.rank: rank.last("online_rows") for rank in ranks}
     return {rank: int(count) for rank, count in counts.items() if count is not None and 1 <= count < 2**53}

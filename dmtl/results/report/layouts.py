@@ -14,7 +14,7 @@ from dmtl.experiment.specs import Spec, make
 __all__ = ["Points", "layout", "sides"]
 
 Points = NDArray[np.float64]
-"""(n, 2) the position of each rank"""
+"""The position of each rank, with shape (n, 2)."""
 
 
 def layout(graph: nx.Graph | nx.DiGraph, spec: Spec) -> Points:
@@ -58,21 +58,21 @@ _SHAPES: Mapping[str, Callable[[int], Points]] = {
 
 
 def sides(spec: Spec, n: int) -> list[int]:
-    """Return the sides of a grid or torus: those in its settings, or the most equal ones."""
+    """Return the side lengths of a grid or torus from its settings, or else the two most nearly equal ones."""
     shape = make("topology", spec).shape
-    short = next(side for side in range(isqrt(n), 0, -1) if n % side == 0)
-    return [int(side) for side in shape.split("x")] if shape else [short, n // short]
+    short_side = next(side for side in range(isqrt(n), 0, -1) if n % side == 0)
+    return [int(side) for side in shape.split("x")] if shape else [short_side, n // short_side]
 
 
 def _lattice(sides: list[int]) -> Points:
-    """Return a lattice, its last side to the right, the one before it downwards, each further one oblique."""
-    cell = np.indices(sides).reshape(len(sides), -1).T.astype(np.float64)
+    """Return the points of a lattice. Its last axis runs right, the one before it down, and any other obliquely."""
+    coordinates = np.indices(sides).reshape(len(sides), -1).T.astype(np.float64)
     steps = np.zeros((len(sides), 2))
     steps[-1] = (1.0, 0.0)
     steps[-2:-1] = (0.0, -1.0)
     for depth, axis in enumerate(range(len(sides) - 3, -1, -1)):
         steps[axis] = np.array([0.38, 0.27]) * (sides[-1] + 1) ** depth
-    points = cell @ steps
+    points = coordinates @ steps
     points -= (points.max(axis=0) + points.min(axis=0)) / 2
     return np.asarray(points / max(float(np.abs(points).max()), 1.0))
 
@@ -80,17 +80,17 @@ def _lattice(sides: list[int]) -> Points:
 def _two_circles(h: int, shift: float = 0.5, middle: int = 0) -> Points:
     """Return two mirrored circles of ``h`` ranks; with ``shift`` 0 the last rank of one faces the first of the other.
 
-    ``middle`` further ranks are on the line between these two.
+    ``middle`` is the number of further ranks on the line between those two ranks.
     """
-    left, right = (2 * np.pi * (np.arange(h) + turn) / h for turn in (1 - shift, shift))
-    away = max(0.62, 0.42 + 0.1 * (middle + 1))
-    first = 0.42 * np.column_stack((np.cos(left), np.sin(left))) - (away, 0)
-    second = 0.42 * np.column_stack((-np.cos(right), np.sin(right))) + (away, 0)
-    return np.vstack((first, np.linspace(first[-1], second[0], middle + 2)[1:-1], second))
+    left_angles, right_angles = (2 * np.pi * (np.arange(h) + phase) / h for phase in (1 - shift, shift))
+    centre_distance = max(0.62, 0.42 + 0.1 * (middle + 1))
+    left_circle = 0.42 * np.column_stack((np.cos(left_angles), np.sin(left_angles))) - (centre_distance, 0)
+    right_circle = 0.42 * np.column_stack((-np.cos(right_angles), np.sin(right_angles))) + (centre_distance, 0)
+    return np.vstack((left_circle, np.linspace(left_circle[-1], right_circle[0], middle + 2)[1:-1], right_circle))
 
 
 def _cube(n: int) -> Points:
-    """Return a hypercube: a direction per binary digit, of unequal lengths, or corners would coincide."""
+    """Return a projected hypercube with a direction per binary digit. Unequal lengths keep corners from coinciding."""
     digits = max(n.bit_length() - 1, 1)
     angle = np.pi * np.arange(digits) / digits
     length = 1.0 + 0.2 * np.arange(digits)
@@ -98,38 +98,40 @@ def _cube(n: int) -> Points:
     return np.asarray((np.arange(n)[:, None] >> np.arange(digits) & 1) @ steps)
 
 
-def _octopus(n: int, head: int) -> Points:
+def _octopus(n: int, head_size: int) -> Points:
     """Return the head as an inner circle and the hands around it, each next to its neighbour in the head."""
-    inner = _circle(head)
-    rings = (n - head) // head
-    angle = np.pi / 2 - 2 * np.pi * np.arange(head) / head
+    head_points = _circle(head_size)
+    rings = (n - head_size) // head_size
+    angle = np.pi / 2 - 2 * np.pi * np.arange(head_size) / head_size
     hands = []
     for hand in range(rings):
-        fan = angle + (hand - (rings - 1) / 2) * (2 * np.pi / head) / (rings + 1)
-        hands.append(np.column_stack((np.cos(fan), np.sin(fan))))
-    return np.vstack((0.5 * inner, *hands))
+        hand_angles = angle + (hand - (rings - 1) / 2) * (2 * np.pi / head_size) / (rings + 1)
+        hands.append(np.column_stack((np.cos(hand_angles), np.sin(hand_angles))))
+    return np.vstack((0.5 * head_points, *hands))
 
 
 def _spring(graph: nx.Graph | nx.DiGraph) -> Points:
     """Return a spring layout; the components of a disconnected graph are side by side."""
-    plain = nx.Graph()  # It has no edge weights, which are similarities and not distances.
-    plain.add_nodes_from(graph)
-    plain.add_edges_from(graph.edges)
+    unweighted_graph = nx.Graph()  # It has no edge weights, which are similarities and not distances.
+    unweighted_graph.add_nodes_from(graph)
+    unweighted_graph.add_edges_from(graph.edges)
     points = np.zeros((len(graph), 2))
-    right = 0.0
-    for part in sorted(nx.connected_components(plain), key=lambda part: (-len(part), min(part))):
-        ranks = sorted(part)
-        radius = float(np.sqrt(len(part) / len(graph)))
-        points[ranks] = radius * _component(plain.subgraph(ranks), ranks) + (right + radius, 0.0)
-        right += 2 * radius + 0.15
+    right_edge = 0.0
+    for component in sorted(
+        nx.connected_components(unweighted_graph), key=lambda component: (-len(component), min(component))
+    ):
+        ranks = sorted(component)
+        radius = float(np.sqrt(len(component) / len(graph)))
+        points[ranks] = radius * _component(unweighted_graph.subgraph(ranks), ranks) + (right_edge + radius, 0.0)
+        right_edge += 2 * radius + 0.15
     return points
 
 
 def _component(graph: nx.Graph, ranks: list[int]) -> Points:
-    """Return a spring layout of a connected graph; a small one starts from path lengths, against crossings."""
-    small = 2 < len(ranks) <= 100
-    start = nx.kamada_kawai_layout(graph) if small else None
-    positions = nx.spring_layout(graph, pos=start, seed=0, iterations=15 if small else 200)
+    """Return a spring layout of a connected graph. A small graph starts from path lengths, to avoid crossing links."""
+    is_small = 2 < len(ranks) <= 100
+    initial_positions = nx.kamada_kawai_layout(graph) if is_small else None
+    positions = nx.spring_layout(graph, pos=initial_positions, seed=0, iterations=15 if is_small else 200)
     points = np.array([positions[rank] for rank in ranks])
     points -= points.mean(axis=0)
     points = points @ np.linalg.svd(points)[2].T  # The longest extent becomes horizontal.
@@ -137,12 +139,12 @@ def _component(graph: nx.Graph, ranks: list[int]) -> Points:
     return np.asarray(points - (points.max(axis=0) + points.min(axis=0)) / 2)
 
 
-def _move_apart(points: Points, least: float) -> Points:
-    """Move ranks apart that are closer than ``least``."""
+def _move_apart(points: Points, min_distance: float) -> Points:
+    """Return the points after pushing apart those that are closer than ``min_distance``."""
     for _ in range(60):
-        gap = points[:, None] - points
-        distance = np.linalg.norm(gap, axis=2) + 1e-9
-        push = np.clip(least - distance, 0, None) / distance
+        offsets = points[:, None] - points
+        distance = np.linalg.norm(offsets, axis=2) + 1e-9
+        push = np.clip(min_distance - distance, 0, None) / distance
         np.fill_diagonal(push, 0)
-        points = points + 0.3 * np.einsum("ij,ijc->ic", push, gap)
+        points = points + 0.3 * np.einsum("ij,ijc->ic", push, offsets)
     return points

@@ -1,4 +1,4 @@
-"""Users' names in figures: as text and never as formulas, and in an installed font that has their letters."""
+"""Prepares users' names for figures: as text and never as formulas, and in an installed font that has their letters."""
 
 from __future__ import annotations
 
@@ -19,13 +19,20 @@ NO_FONT = "no installed font has the letters of some names, so figures show numb
 _SHOWN: dict[Any, int] = {}
 
 
-def literal(text: str, instead: object = "") -> str:
-    """Return a name for a figure; ``instead``, or its code points, with a warning if no font has its letters."""
+def literal(text: str, fallback: object = "") -> str:
+    """Return a name escaped so that matplotlib draws it literally.
+
+    If no font has its letters, this warns and returns ``fallback``, or else the name with code points for those
+    letters.
+    """
     text = visible(text)
-    if lacking := {letter for letter in text if not letter.isascii() and _find_family(letter) is None}:
-        warnings.warn_explicit(NO_FONT, UserWarning, "dmtl", 0, registry=_SHOWN)  # It is one line, shown once.
-        text = str(instead) or "".join(ascii(letter)[1:-1] if letter in lacking else letter for letter in text)
-    # matplotlib sets a formula between dollar signs, and leaves out of a legend what begins with an underscore.
+    if missing_letters := {letter for letter in text if not letter.isascii() and _find_family(letter) is None}:
+        warnings.warn_explicit(
+            NO_FONT, UserWarning, "dmtl", 0, registry=_SHOWN
+        )  # The warning is one line, and is shown once.
+        text = str(fallback) or "".join(ascii(letter)[1:-1] if letter in missing_letters else letter for letter in text)
+    # matplotlib sets a formula between dollar signs, and leaves out of a legend any label that begins with an
+    # underscore.
     text = text.replace("$", r"\$")
     return f" {text}" if text.startswith("_") else text
 
@@ -42,26 +49,26 @@ def add_fallback_fonts(figure: Figure) -> Figure:
 
 @cache
 def _find_family(letter: str) -> str | None:
-    """Return the family of a font with a letter: empty for the usual one, and None if there is none."""
+    """Return the family of a font that has this letter: an empty string for the default font, or None if none has."""
     return next((family for family, path in _list_fonts() if ord(letter) in _read_letters(path)), None)
 
 
 def _list_fonts() -> Iterator[tuple[str, str]]:
-    """Yield family and file of the usual font, and then of all others, the upright ones first."""
+    """Yield the family and the file of the default font, and then of all others, the upright ones first."""
     from matplotlib import font_manager
 
     yield "", font_manager.findfont(font_manager.FontProperties())
     _add_new_fonts()
     fonts = font_manager.fontManager.ttflist
     for font in sorted(fonts, key=lambda font: (font.style != "normal", font.weight != 400, "Sans" not in font.name)):
-        # One has a box for every letter, and colour fonts cannot be scaled.
+        # 'Last Resort' has only a box for every letter, and colour fonts cannot be scaled.
         if not any(word in font.name for word in ("Last Resort", "LastResort", "Color Emoji")):
             yield font.name, font.fname
 
 
 @cache
 def _add_new_fonts() -> None:
-    """Tell matplotlib of the fonts that were installed after it made its list."""
+    """Register with matplotlib the fonts that were installed after it built its font list."""
     from matplotlib import font_manager
 
     for path in sorted({*font_manager.findSystemFonts()} - {font.fname for font in font_manager.fontManager.ttflist}):

@@ -1,4 +1,4 @@
-"""Bounds what a computation on somebody else's settings may cost."""
+"""Limits the memory and time of a computation that runs on somebody else's settings."""
 
 from __future__ import annotations
 
@@ -15,29 +15,31 @@ __all__ = ["limit_resources"]
 
 @contextmanager
 def limit_resources(memory: int, seconds: float) -> Iterator[None]:
-    """Raise MemoryError beyond so many further bytes, and TimeoutError after so many seconds.
+    """Raise MemoryError if the block allocates more than ``memory`` bytes, and TimeoutError after ``seconds``.
 
     The system reports its memory on Linux only, and signals reach the main thread only; elsewhere there is no limit.
     """
 
-    def expire(*_: object) -> NoReturn:
+    def raise_timeout(*_: object) -> NoReturn:
         raise TimeoutError(f"it takes more than {seconds:.0f} seconds")
 
-    in_time = threading.current_thread() is threading.main_thread()
-    soft, hard = resource.getrlimit(resource.RLIMIT_AS)
+    is_main_thread = threading.current_thread() is threading.main_thread()
+    soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_AS)
     try:
-        now = int(Path("/proc/self/statm").read_text("utf-8").split()[0]) * resource.getpagesize()
-        most = now + memory if soft == resource.RLIM_INFINITY else min(soft, now + memory)
-        resource.setrlimit(resource.RLIMIT_AS, (most, hard))
+        current_bytes = int(Path("/proc/self/statm").read_text("utf-8").split()[0]) * resource.getpagesize()
+        max_bytes = (
+            current_bytes + memory if soft_limit == resource.RLIM_INFINITY else min(soft_limit, current_bytes + memory)
+        )
+        resource.setrlimit(resource.RLIMIT_AS, (max_bytes, hard_limit))
     except (OSError, ValueError):
         pass
-    if in_time:
-        before = signal.signal(signal.SIGALRM, expire)
-        signal.setitimer(signal.ITIMER_REAL, seconds, 1)  # It repeats, because the computation may catch the error.
+    if is_main_thread:
+        previous_handler = signal.signal(signal.SIGALRM, raise_timeout)
+        signal.setitimer(signal.ITIMER_REAL, seconds, 1)  # The timer repeats, in case the error is caught.
     try:
         yield
     finally:
-        if in_time:
+        if is_main_thread:
             signal.setitimer(signal.ITIMER_REAL, 0)
-            signal.signal(signal.SIGALRM, before)
-        resource.setrlimit(resource.RLIMIT_AS, (soft, hard))
+            signal.signal(signal.SIGALRM, previous_handler)
+        resource.setrlimit(resource.RLIMIT_AS, (soft_limit, hard_limit))

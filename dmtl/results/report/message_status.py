@@ -1,4 +1,4 @@
-"""Counts the status of messages: how many a screen kept, clipped or rejected, and why."""
+"""Counts messages by status: how many a screen kept, clipped or rejected, and for which reasons."""
 
 from __future__ import annotations
 
@@ -13,47 +13,47 @@ __all__ = ["StatusShares", "count_status", "status_shares"]
 
 
 class StatusShares(NamedTuple):
-    """Status of the messages of one kind of neighbours in one run: a row of a table."""
+    """A table row with the shares of each status among the messages from one kind of neighbour in one run."""
 
     run: str
     neighbours: str
-    """honest or Byzantine"""
+    """The kind of the senders, which is "honest" or "Byzantine"."""
     received: int
-    """number of messages"""
+    """The number of messages that were received."""
     kept: float
-    """share of those received"""
+    """The share of the received messages that were kept in full."""
     clipped: float
     rejected: float
     wrong: float
-    """share rejected of honest messages, share used of Byzantine ones"""
+    """The share of misjudged messages: honest ones that were rejected, or Byzantine ones that were used."""
     reasons: str
-    """why, the most frequent first"""
+    """The reasons for clipping or rejecting with their shares, the most frequent first."""
     absent: int
-    """number of messages that were not received"""
+    """The number of messages that were not received."""
 
 
 def count_status(run: Run) -> StatusCounts | None:
-    """Return the number of messages to honest ranks by status; None if the files have none."""
-    honest = Counter[str]()
-    byzantine = Counter[str]()
+    """Return the numbers of messages to honest ranks by status, or None if the files record no status."""
+    honest_counts = Counter[str]()
+    byzantine_counts = Counter[str]()
     for rank in run.honest:
         if rank.communicates:
             for evaluation in rank.status:
                 for source, status in zip(rank.sources, evaluation, strict=False):
-                    (byzantine if source in run.byzantine else honest)[status] += 1
-    if not (honest or byzantine):
+                    (byzantine_counts if source in run.byzantine else honest_counts)[status] += 1
+    if not (honest_counts or byzantine_counts):
         return None
-    unused = _share(byzantine, "rejected")
+    rejected_share = _share(byzantine_counts, "rejected")
     return StatusCounts(
-        dict(honest.most_common()),
-        dict(byzantine.most_common()),
-        _share(honest, "rejected"),
-        None if unused is None else 1.0 - unused,
+        dict(honest_counts.most_common()),
+        dict(byzantine_counts.most_common()),
+        _share(honest_counts, "rejected"),
+        None if rejected_share is None else 1.0 - rejected_share,
     )
 
 
 def status_shares(summaries: Sequence[RunReport]) -> list[StatusShares]:
-    """Return a row per run and kind of neighbours; none for a run without Byzantine ranks that kept every message."""
+    """Return a row per run and kind of neighbour. A run without attackers that kept every message gets no row."""
     rows = []
     for summary in summaries:
         status = summary.message_status
@@ -64,24 +64,30 @@ def status_shares(summaries: Sequence[RunReport]) -> list[StatusShares]:
 
 
 def _without_absent(counts: Mapping[str, int]) -> dict[str, int]:
-    return {status: number for status, number in counts.items() if not status.endswith(": absent")}
+    return {status: count for status, count in counts.items() if not status.endswith(": absent")}
 
 
-def _share(counts: Mapping[str, int], begin: str) -> float | None:
-    """Return the share of the received messages whose status begins with ``begin``."""
-    received = _without_absent(counts)
-    total = sum(received.values())
-    return sum(number for status, number in received.items() if status.startswith(begin)) / total if total else None
+def _share(counts: Mapping[str, int], prefix: str) -> float | None:
+    """Return the share of the received messages whose status begins with ``prefix``."""
+    received_counts = _without_absent(counts)
+    total = sum(received_counts.values())
+    return (
+        sum(count for status, count in received_counts.items() if status.startswith(prefix)) / total if total else None
+    )
 
 
 def _make_row(run: str, kind: str, counts: Mapping[str, int]) -> StatusShares:
-    received = _without_absent(counts)
-    kept, clipped, rejected = (_share(counts, status) or 0.0 for status in ("kept", "clipped", "rejected"))
+    received_counts = _without_absent(counts)
+    kept_share, clipped_share, rejected_share = (
+        _share(counts, status) or 0.0 for status in ("kept", "clipped", "rejected")
+    )
     reasons: Counter[str] = Counter()
-    for status, number in received.items():
+    for status, count in received_counts.items():
         if reason := status.partition(": ")[2]:
-            reasons[reason] += number
-    total = sum(received.values())
-    text = ", ".join(f"{reason} {100 * number / total:.0f} %" for reason, number in reasons.most_common())
-    wrong = rejected if kind == "honest" else kept + clipped
-    return StatusShares(run, kind, total, kept, clipped, rejected, wrong, text, sum(counts.values()) - total)
+            reasons[reason] += count
+    total = sum(received_counts.values())
+    text = ", ".join(f"{reason} {100 * count / total:.0f} %" for reason, count in reasons.most_common())
+    misjudged_share = rejected_share if kind == "honest" else kept_share + clipped_share
+    return StatusShares(
+        run, kind, total, kept_share, clipped_share, rejected_share, misjudged_share, text, sum(counts.values()) - total
+    )

@@ -33,14 +33,14 @@ from dmtl.results.report.summary import Classes, Outcome, RunReport, Series, dif
 __all__ = ["METRICS", "compare", "compute_series", "describe_rise", "measure_unconverged", "metric", "summarise"]
 
 METRICS = ("test_deviance", "test_error", "test_rmse", "test_loss")
-"""the error of a run is the first of these that its ranks report"""
+"""The error of a run is measured by the first of these metrics that its ranks report."""
 
 _RISEN = 2.0
-"""times the first mean loss above which a run gets a warning; a smaller rise may be the noise of mini-batches"""
+"""A run gets a warning if its mean loss grows by more than this factor. A smaller rise may be mini-batch noise."""
 TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "test_set", "seed", "ranks", "shared_rows")
-"""settings that two runs must share, or their errors are not of the same tasks and test rows"""
+"""The settings that two runs must share for their errors to be on the same tasks and test rows."""
 TRAINING_SETTINGS = ("held_out", "standardise")
-"""settings that change what a rank learns from, and not what it is tested on"""
+"""The settings that change a rank's training data, but not its test rows."""
 _ORDER = "the order of their tasks"
 _READING_RULES = ("by_codes", "guessed", "labelled", "min_count", "min_groups", "named_task", "revised")
 
@@ -50,62 +50,78 @@ def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunRep
     warnings = [warning for run in runs for warning in run.warnings]
     warnings += [f"{run.folder}: {sentence}" for run in runs for sentence in site_warnings(run.folder)]
     names = names or _name_runs(runs)
-    baselines = [number for number, run in enumerate(runs) if learns_alone(run.config) and not _has_failed(run)]
+    baseline_indices = [index for index, run in enumerate(runs) if learns_alone(run.config) and not _has_failed(run)]
     summaries = []
-    others: dict[str, list[str]] = {}  # These runs are tested on other rows than their baselines.
-    for number, run in enumerate(runs):
-        chosen = min((_distance(runs[other], run), other) for other in baselines)[1] if baselines else 0
-        if differ := _find_test_differences(runs[chosen], run):
-            others[names[number]] = differ
-        reference = runs[chosen] if baselines and number not in baselines else None
-        summary = summarise(run, reference)
+    mismatches: dict[str, list[str]] = {}  # The runs that are tested on other rows than their baselines.
+    for index, run in enumerate(runs):
+        baseline_index = (
+            min((_distance(runs[candidate], run), candidate) for candidate in baseline_indices)[1]
+            if baseline_indices
+            else 0
+        )
+        if differences := _find_test_differences(runs[baseline_index], run):
+            mismatches[names[index]] = differences
+        baseline = runs[baseline_index] if baseline_indices and index not in baseline_indices else None
+        summary = summarise(run, baseline)
         if summary.online and summary.online.no_regret:
-            warnings.append(f"{names[number]}: the regret is unknown, because {summary.online.no_regret}.")
+            warnings.append(f"{names[index]}: the regret is unknown, because {summary.online.no_regret}.")
         summaries.append(
-            replace(summary, name=names[number], baseline=names[chosen] if reference else summary.baseline)
+            replace(summary, name=names[index], baseline=names[baseline_index] if baseline else summary.baseline)
         )
-    named = dict(zip(names, runs, strict=True))
-    risen = {name: text for name, run in named.items() if (text := describe_rise(run.config, _losses(run)))}
-    warnings += [f"{name}: {text}" for name, text in risen.items()]
-    doubts = {name: describe_following(rank.last for rank in run.honest)[1] for name, run in named.items()}
-    warnings += [f"{name}: {text}" for name, text in doubts.items() if text]
-    for name, run in named.items():
-        if limited := describe_limited_tests(rank.last(LIMITED_SHARE) for rank in run.honest):
-            warnings.append(f"{name}: {limited}")
-        if sampled := sum((rank.last(SAMPLED_ROWS) or 0) > 0 for rank in run.honest):
+    runs_by_name = dict(zip(names, runs, strict=True))
+    rise_warnings = {
+        name: text for name, run in runs_by_name.items() if (text := describe_rise(run.config, _losses(run)))
+    }
+    warnings += [f"{name}: {text}" for name, text in rise_warnings.items()]
+    majority_warnings = {
+        name: describe_following(rank.last for rank in run.honest)[1] for name, run in runs_by_name.items()
+    }
+    warnings += [f"{name}: {text}" for name, text in majority_warnings.items() if text]
+    for name, run in runs_by_name.items():
+        if limit_warning := describe_limited_tests(rank.last(LIMITED_SHARE) for rank in run.honest):
+            warnings.append(f"{name}: {limit_warning}")
+        if sampled_count := sum((rank.last(SAMPLED_ROWS) or 0) > 0 for rank in run.honest):
             warnings.append(
-                f"{name}: the errors of {sampled} of {len(run.honest)} honest ranks are scored on samples of the test "
-                "rows, because they have not reached the last round."
+                f"{name}: the errors of {sampled_count} of {len(run.honest)} honest ranks are scored on samples of the "
+                "test rows, because they have not reached the last round."
             )
-    ended = {name: run for name, run in named.items() if name not in risen and run.config.get("rounds") != OPEN_END}
-    moving = {name: share for name, run in ended.items() if (share := measure_unconverged(run))}
-    if moving:
-        farthest = max(moving, key=lambda name: abs(moving[name]))
-        losses = f"the training losses of {farthest}" if len(moving) > 1 else "the training losses"
-        stage = " before personalising" if any(named[name].config.get("personalise") for name in moving) else ""
-        warnings.append(
-            f"{join_names(list(moving))} had not converged{stage}: {losses} {describe_change(moving[farthest])} "
-            f"in the last third. Try more --rounds."
+    checked_runs = {
+        name: run
+        for name, run in runs_by_name.items()
+        if name not in rise_warnings and run.config.get("rounds") != OPEN_END
+    }
+    loss_changes = {name: share for name, run in checked_runs.items() if (share := measure_unconverged(run))}
+    if loss_changes:
+        least_converged = max(loss_changes, key=lambda name: abs(loss_changes[name]))
+        losses = f"the training losses of {least_converged}" if len(loss_changes) > 1 else "the training losses"
+        stage = (
+            " before personalising"
+            if any(runs_by_name[name].config.get("personalise") for name in loss_changes)
+            else ""
         )
-    if others:
+        warnings.append(
+            f"{join_names(list(loss_changes))} had not converged{stage}: {losses} "
+            f"{describe_change(loss_changes[least_converged])} in the last third. Try more --rounds."
+        )
+    if mismatches:
         settings = ", ".join(
-            key for key in (*TEST_SETTINGS, _ORDER) if any(key in differ for differ in others.values())
+            key for key in (*TEST_SETTINGS, _ORDER) if any(key in differences for differences in mismatches.values())
         )
-        compared = join_names([*others, names[baselines[0] if baselines else 0]])
+        names_text = join_names([*mismatches, names[baseline_indices[0] if baseline_indices else 0]])
         warnings.append(
-            f"{compared} differ in {settings}: they are not tested on the same rows, so comparing their errors says "
+            f"{names_text} differ in {settings}: they are not tested on the same rows, so comparing their errors says "
             f"little about the methods."
         )
     return summaries, warnings
 
 
 def summarise(run: Run, baseline: Run | None = None) -> RunReport:
-    """Return the results of one run; gains are against ``baseline``, a run without messages, or the recorded one."""
+    """Return the results of one run. Gains are over the run ``baseline``, or else over the recorded baseline."""
     outcomes = _outcomes(run, baseline)
-    honest = [outcome for outcome in outcomes if not outcome.byzantine]
-    measured = [outcome for outcome in honest if outcome.error is not None]
-    worst = max(measured, key=_badness, default=None)
-    gains = [outcome.gain for outcome in honest if outcome.gain is not None]
+    honest_outcomes = [outcome for outcome in outcomes if not outcome.byzantine]
+    scored_outcomes = [outcome for outcome in honest_outcomes if outcome.error is not None]
+    worst_outcome = max(scored_outcomes, key=_badness, default=None)
+    gains = [outcome.gain for outcome in honest_outcomes if outcome.gain is not None]
     series = compute_series(run)
     unpersonalised_metric = f"method_{metric(run)}"
     return RunReport(
@@ -123,10 +139,10 @@ def summarise(run: Run, baseline: Run | None = None) -> RunReport:
         test_set=get_test_setting(run.config, "test_set"),
         reached=min(rank.round for rank in run.ranks),
         metric=metric(run),
-        error=mean(outcome.error for outcome in measured),
-        worst=worst.error if worst else None,
-        worst_rank=worst.rank if worst else None,
-        loss=mean(outcome.loss for outcome in honest),
+        error=mean(outcome.error for outcome in scored_outcomes),
+        worst=worst_outcome.error if worst_outcome else None,
+        worst_rank=worst_outcome.rank if worst_outcome else None,
+        loss=mean(outcome.loss for outcome in honest_outcomes),
         baseline=baseline.folder.name if baseline else "learning alone" if gains else None,
         gain=mean(gains),
         improved=sum(gain > 0 for gain in gains) if gains else None,
@@ -143,7 +159,7 @@ def summarise(run: Run, baseline: Run | None = None) -> RunReport:
         outcomes=outcomes,
         series=series,
         online=online(run),
-        classes=_summarise_classes(run, honest),
+        classes=_summarise_classes(run, honest_outcomes),
         defence=read_defence(run.folder),
         following=describe_following(rank.last for rank in run.honest)[0],
         unpersonalised_error=mean(rank.last(unpersonalised_metric) for rank in run.honest),
@@ -152,25 +168,25 @@ def summarise(run: Run, baseline: Run | None = None) -> RunReport:
 
 
 def metric(run: Run) -> str:
-    """Return the first of METRICS that an honest rank reports; empty if there is none."""
+    """Return the first of ``METRICS`` that an honest rank reports, or an empty string if there is none."""
     return next((name for name in METRICS if any(name in rank.table for rank in run.honest)), "")
 
 
 def describe_rise(config: Mapping[str, Any], losses: Sequence[tuple[float, float]]) -> str:
-    """Return a warning if training has made the models much worse; else nothing.
+    """Return a warning if training has made the models much worse, or else an empty string.
 
-    ``losses`` are the first and the last training loss of each honest rank. The first says nothing where the rows are a
-    stream, or where the run starts from trained models: it may have good reason to leave them. The last is not that of
-    the final models where these are personalised.
+    ``losses`` are the first and the last training loss of each honest rank. The first loss is no reference if the rows
+    are a stream, or if the run starts from trained models, which it may have good reason to leave. The last loss is not
+    that of the final models if these are personalised. Such runs get no warning.
     """
     if not losses or any(map(config.get, ("stream", "start_from", "personalise"))) or not _minimises(config):
         return ""
-    first, last = (sum(each) / len(losses) for each in zip(*losses, strict=True))
-    if not 0 < _RISEN * first < last:
+    first_loss, last_loss = (sum(column) / len(losses) for column in zip(*losses, strict=True))
+    if not 0 < _RISEN * first_loss < last_loss:
         return ""
     return (
-        f"the mean training loss rose from {first:.3g} to {last:.3g}, so the models are worse than untrained ones. "
-        f"Lower the step size, the momentum or the strength; against an attack give a --screen."
+        f"the mean training loss rose from {first_loss:.3g} to {last_loss:.3g}, so the models are worse than "
+        f"untrained ones. Lower the step size, the momentum or the strength; against an attack give a --screen."
     )
 
 
@@ -184,8 +200,8 @@ def _minimises(config: Mapping[str, Any]) -> bool:
     name = spec.get("name") if isinstance(spec, Mapping) else None
     if name == "laplacian" and config["algorithm"].get("strength") == "auto":
         return False
-    known = isinstance(name, str) and name in BUILTIN["algorithm"]  # A report imports nobody's code.
-    method = find("algorithm", str(name)) if known else object
+    is_builtin = isinstance(name, str) and name in BUILTIN["algorithm"]  # A report imports no user code.
+    method = find("algorithm", str(name)) if is_builtin else object
     if issubclass(method, Screenable):
         return not config["algorithm"].get("screened")
     return getattr(method, "planned_rounds", 0) == 0
@@ -200,7 +216,7 @@ def _losses(run: Run) -> list[tuple[float, float]]:
 def measure_unconverged(run: Run) -> float:
     """Return the relative change of the honest ranks' losses in the last third, or 0 if they have converged.
 
-    It is also 0 for streams, and where settings were chosen: the last third has other ones.
+    The result is also 0 for streams, and for tuned runs, whose last third has other settings.
     """
     if run.config.get("stream") or run.config.get("tune") or not _minimises(run.config):
         return 0.0
@@ -213,72 +229,77 @@ def measure_unconverged(run: Run) -> float:
             if np.isfinite(curve).all():
                 losses.append(curve.tolist())
     trend = find_trend(losses)
-    if run.config.get("personalise") and trend > 0:  # The last step does not follow a model that drifts away.
+    if run.config.get("personalise") and trend > 0:  # Personalising ignores a model that drifts away.
         return 0.0
     return measure_change(losses) if trend else 0.0
 
 
 def _name_runs(runs: Sequence[Run]) -> list[str]:
-    """Return the names of the runs: those of their folders where they have none or share one, or else the paths."""
-    given = [str(run.config.get("name") or "") for run in runs]
+    """Return each run's name. A missing or shared name gives way to the folder's name, and a shared one to its path."""
+    configured_names = [str(run.config.get("name") or "") for run in runs]
     names = [
-        run.folder.name if name in ("", Config().name, "fit") else name for run, name in zip(runs, given, strict=True)
+        run.folder.name if name in ("", Config().name, "fit") else name
+        for run, name in zip(runs, configured_names, strict=True)
     ]
-    for other in (lambda run: run.folder.name, lambda run: str(run.folder)):
-        count = Counter(names)
-        names = [other(run) if count[name] > 1 else name for run, name in zip(runs, names, strict=True)]
+    for get_fallback in (lambda run: run.folder.name, lambda run: str(run.folder)):
+        counts = Counter(names)
+        names = [get_fallback(run) if counts[name] > 1 else name for run, name in zip(runs, names, strict=True)]
     return names
 
 
-def _find_differences(one: Run, other: Run, keys: Sequence[str]) -> list[str]:
-    """Return which of the settings ``keys`` differ; none if a configuration is missing."""
-    both = one.config and other.config
-    return [key for key in keys if _setting(one, key) != _setting(other, key)] if both else []
+def _find_differences(first_run: Run, second_run: Run, keys: Sequence[str]) -> list[str]:
+    """Return the ``keys`` whose settings differ between two runs, or no keys if a configuration is missing."""
+    has_both_configs = first_run.config and second_run.config
+    return [key for key in keys if _setting(first_run, key) != _setting(second_run, key)] if has_both_configs else []
 
 
-def _find_test_differences(one: Run, other: Run) -> list[str]:
-    """Return why two runs are not tested on the same rows."""
-    if "nodes" in (one.config.get("rank_order"), other.config.get("rank_order")):  # Such a run does not draw by rank.
-        is_reordered = has_former_order(one.config) or has_former_order(other.config)
+def _find_test_differences(first_run: Run, second_run: Run) -> list[str]:
+    """Return the differences that give two runs different test rows: names of settings, or the order of the tasks."""
+    if "nodes" in (first_run.config.get("rank_order"), second_run.config.get("rank_order")):  # Its draws ignore ranks.
+        is_reordered = has_former_order(first_run.config) or has_former_order(second_run.config)
     else:
-        is_reordered = any(rank != match for rank, match in _match_ranks(one, other).items())
-    return _find_differences(one, other, TEST_SETTINGS) or [_ORDER] * is_reordered
+        is_reordered = any(rank != match for rank, match in _match_ranks(first_run, second_run).items())
+    return _find_differences(first_run, second_run, TEST_SETTINGS) or [_ORDER] * is_reordered
 
 
-def _match_ranks(one: Run, other: Run) -> dict[int, int]:
-    """Map the ranks of one run to those of the same tasks in the other."""
-    keys, other_keys = (identify_tasks({rank.rank: rank.label for rank in run.ranks}) for run in (one, other))
-    other_ranks = {key: rank for rank, key in other_keys.items()}
-    return {rank: other_ranks[key] for rank, key in keys.items() if key in other_ranks}
+def _match_ranks(first_run: Run, second_run: Run) -> dict[int, int]:
+    """Map each rank of the first run to the rank that has the same task in the second."""
+    first_keys, second_keys = (
+        identify_tasks({rank.rank: rank.label for rank in run.ranks}) for run in (first_run, second_run)
+    )
+    second_ranks = {key: rank for rank, key in second_keys.items()}
+    return {rank: second_ranks[key] for rank, key in first_keys.items() if key in second_ranks}
 
 
 def get_test_setting(config: Mapping[str, Any], key: str) -> Any:
-    """Return a stored setting. Runs from before the choice of a test set were scored on each rank's own."""
+    """Return a stored setting. A run that predates ``test_set`` was scored on each rank's own test rows."""
     return config.get(key, "own" if key == "test_set" else None)
 
 
 def _setting(run: Run, key: str) -> Any:
-    """Return a setting without empty values and rules of reading, which change no row of a clean table."""
+    """Return a setting without empty values and without the parsing rules, which change no row of a clean table."""
     value = get_test_setting(run.config, key)
     if not isinstance(value, Mapping):
         return value
-    return {name: one for name, one in value.items() if name not in _READING_RULES and one != ""}
+    return {name: item for name, item in value.items() if name not in _READING_RULES and item != ""}
 
 
 def _distance(baseline: Run, run: Run) -> tuple[bool, ...]:
-    """Return a key that is least for the baseline that fits a run best: same test rows and features, then strongest."""
+    """Return a sort key that puts the best baseline for a run first: same test rows, same features, then strongest."""
     if _find_test_differences(baseline, run):
         return (True,)
-    features, training = (bool(_find_differences(baseline, run, keys)) for keys in (("features",), TRAINING_SETTINGS))
-    return False, features, bool(better_baseline(baseline.config, run.config)), training
+    has_other_features, has_other_training = (
+        bool(_find_differences(baseline, run, keys)) for keys in (("features",), TRAINING_SETTINGS)
+    )
+    return False, has_other_features, bool(better_baseline(baseline.config, run.config)), has_other_training
 
 
 def _name_screens(run: Run) -> str:
     """Return the screens that have run, with their settings."""
     specs = [spec_text(spec) for spec in run.config.get("screen", [])]
     names = "+".join(spec["name"] for spec in run.config.get("screen", []))
-    used = visible(read_screen(run.config, run.ranks[0].start))
-    return used.removesuffix(names) + "+".join(specs) if used.endswith(names) else used
+    used_names = visible(read_screen(run.config, run.ranks[0].start))
+    return used_names.removesuffix(names) + "+".join(specs) if used_names.endswith(names) else used_names
 
 
 def _name_attacks(run: Run) -> str:
@@ -288,80 +309,84 @@ def _name_attacks(run: Run) -> str:
 
 
 def _badness(outcome: Outcome) -> float:
-    """Return a key that orders errors, NaN as the highest."""
+    """Return the error of an outcome as a sort key, in which a missing error or NaN is the highest."""
     return inf if outcome.error is None or isnan(outcome.error) else outcome.error
 
 
 def _outcomes(run: Run, baseline: Run | None) -> tuple[Outcome, ...]:
-    name = metric(run)
-    before = {rank.rank: rank.alone.get(name) for rank in run.honest}
-    log_losses_before = {rank.rank: rank.alone.get("test_loss") for rank in run.honest}
+    """Return the result of each rank, with its gain over the run ``baseline`` or else over the recorded baseline."""
+    metric_name = metric(run)
+    baseline_errors = {rank.rank: rank.alone.get(metric_name) for rank in run.honest}
+    baseline_log_losses = {rank.rank: rank.alone.get("test_loss") for rank in run.honest}
     if baseline:
         matches = _match_ranks(baseline, run)
-        alone = {matches[rank.rank]: rank for rank in baseline.honest if rank.rank in matches}
-        before = {number: rank.last(name) for number, rank in alone.items()}
-        log_losses_before = {number: _log_loss(baseline, rank) for number, rank in alone.items()}
+        baseline_ranks = {matches[rank.rank]: rank for rank in baseline.honest if rank.rank in matches}
+        baseline_errors = {number: rank.last(metric_name) for number, rank in baseline_ranks.items()}
+        baseline_log_losses = {number: _log_loss(baseline, rank) for number, rank in baseline_ranks.items()}
 
-    def outcome(rank: RankRun) -> Outcome:
-        byzantine = rank.rank in run.byzantine
+    def make_outcome(rank: RankRun) -> Outcome:
+        is_byzantine = rank.rank in run.byzantine
         if rank.rank in run.dead:
-            return Outcome(rank.rank, rank.label, byzantine, None, None, None, dead=True)
-        error = rank.last(name)
+            return Outcome(rank.rank, rank.label, is_byzantine, None, None, None, dead=True)
+        error = rank.last(metric_name)
         log_loss = _log_loss(run, rank)
         return Outcome(
             rank.rank,
             rank.label,
-            byzantine,
+            is_byzantine,
             error,
             rank.last("loss"),
-            gain=None if byzantine else difference(before.get(rank.rank), error),
+            gain=None if is_byzantine else difference(baseline_errors.get(rank.rank), error),
             log_loss=log_loss,
-            log_loss_gain=None if byzantine else difference(log_losses_before.get(rank.rank), log_loss),
+            log_loss_gain=None if is_byzantine else difference(baseline_log_losses.get(rank.rank), log_loss),
             auc=rank.class_scores.auc if rank.class_scores else None,
         )
 
-    return tuple(outcome(rank) for rank in run.ranks)
+    return tuple(make_outcome(rank) for rank in run.ranks)
 
 
 def _log_loss(run: Run, rank: RankRun) -> float | None:
-    """Return a rank's log loss on its test rows; None unless it predicts the probabilities of classes."""
+    """Return a rank's log loss on its test rows, or None unless it predicts the probabilities of classes."""
     loss = (run.config.get("task") or {}).get("name")
     return rank.last("test_loss") if loss in PROBABILISTIC_LOSSES and "test_error" in rank.table else None
 
 
-def _summarise_classes(run: Run, honest: Sequence[Outcome]) -> Classes | None:
-    log_loss = mean(outcome.log_loss for outcome in honest)
+def _summarise_classes(run: Run, honest_outcomes: Sequence[Outcome]) -> Classes | None:
+    log_loss = mean(outcome.log_loss for outcome in honest_outcomes)
     if log_loss is None:
         return None
-    gains = [outcome.log_loss_gain for outcome in honest if outcome.log_loss_gain is not None]
-    parts = [rank.class_scores.calibration for rank in run.honest if rank.class_scores]
-    calibration = pool_calibration(parts) if parts else None
+    gains = [outcome.log_loss_gain for outcome in honest_outcomes if outcome.log_loss_gain is not None]
+    calibrations = [rank.class_scores.calibration for rank in run.honest if rank.class_scores]
+    calibration = pool_calibration(calibrations) if calibrations else None
     return Classes(
         log_loss=log_loss,
         gain=mean(gains),
         improved=sum(gain > 0 for gain in gains) if gains else None,
         worsened=sum(not gain >= 0 for gain in gains) if gains else None,
-        auc=mean(outcome.auc for outcome in honest),
+        auc=mean(outcome.auc for outcome in honest_outcomes),
         calibration_error=calibration.error if calibration else None,
         calibration=calibration.curve if calibration else (),
     )
 
 
 def _links(run: Run, rank: RankRun, byzantine: bool) -> NDArray[np.bool_]:
-    """Return which of a rank's in-neighbours are Byzantine, or are honest, (k,); dead ones are neither."""
-    kinds = [(source in run.byzantine) is byzantine and source not in run.dead for source in rank.sources]
-    return np.array(kinds, dtype=bool)
+    """Return a (k,) mask of a rank's Byzantine in-neighbours, or of its honest ones; dead ones are in neither."""
+    mask = [(source in run.byzantine) is byzantine and source not in run.dead for source in rank.sources]
+    return np.array(mask, dtype=bool)
 
 
 def _mean_trust(run: Run, byzantine: bool) -> float | None:
-    """Return the mean trust of honest ranks in Byzantine or honest neighbours; None before the first messages."""
+    """Return the mean trust of honest ranks in Byzantine or in honest neighbours, or None before any message."""
     ranks = [rank for rank in run.honest if rank.communicates and rank.round > 0]
     trust = [value for rank in ranks for value in rank.trust[_links(run, rank, byzantine)] if np.isfinite(value)]
     return mean(map(float, trust))
 
 
 def _consensus_error(run: Run) -> float | None:
-    """Return the root mean square distance of honest models to their mean; None if sizes differ or none is saved."""
+    """Return the root mean square distance of the honest models to their mean.
+
+    The result is None if the models differ in size, or if none was saved.
+    """
     models = [rank.model for rank in run.honest if rank.model is not None]
     if not models or len({model.shape for model in models}) > 1:
         return None
@@ -371,7 +396,7 @@ def _consensus_error(run: Run) -> float | None:
 
 
 def _bytes_per_link(run: Run) -> float | None:
-    """Return the mean bytes on a link of an honest rank in a round: those of one message if the graph is fixed."""
+    """Return the mean bytes that an honest rank sends per link and round, which is one message on a fixed graph."""
     messages = sum(len(rank.targets) * max(rank.round, 0) for rank in run.honest)
     return sum(rank.last("bytes") or 0.0 for rank in run.honest) / messages if messages else None
 
@@ -389,27 +414,27 @@ def compute_series(run: Run) -> Series:
 
 
 def _square_distances(run: Run, rank: RankRun) -> Column | None:
-    """Return squared distances to the honest neighbours (e, k'); NaN where no message was received."""
+    """Return a rank's squared distances by evaluation and honest neighbour, (e, k'), with NaN for absent messages."""
     if not {"distance", "age"} <= rank.table.keys():
         return None
-    received = rank.table["age"] >= 0
+    is_received = rank.table["age"] >= 0
     with np.errstate(over="ignore"):  # The means leave infinity out.
-        squares = np.where(received, rank.table["distance"] ** 2, np.nan)
+        squares = np.where(is_received, rank.table["distance"] ** 2, np.nan)
     return squares[:, _links(run, rank, byzantine=False)]
 
 
 def _mean_by_round(run: Run, rounds: Sequence[int], columns: Sequence[Column | None]) -> Column:
-    """Return the mean per round over the finite entries of all honest ranks; NaN where there are none."""
-    row_of = {number: row for row, number in enumerate(rounds)}
+    """Return the mean of the finite entries of all honest ranks in each round, or NaN for a round without any."""
+    row_by_round = {number: row for row, number in enumerate(rounds)}
     total = np.zeros(len(rounds))
     count = np.zeros(len(rounds))
     for rank, column in zip(run.honest, columns, strict=True):
         if column is None:
             continue
-        rows = [row_of[int(number)] for number in rank.table["round"]]
-        wide = column.reshape(len(column), -1) if column.size else np.empty((len(column), 0))
-        finite = np.isfinite(wide)
-        total[rows] += np.where(finite, wide, 0).sum(axis=1)
-        count[rows] += finite.sum(axis=1)
+        rows = [row_by_round[int(number)] for number in rank.table["round"]]
+        matrix = column.reshape(len(column), -1) if column.size else np.empty((len(column), 0))
+        is_finite = np.isfinite(matrix)
+        total[rows] += np.where(is_finite, matrix, 0).sum(axis=1)
+        count[rows] += is_finite.sum(axis=1)
     mean: Column = np.divide(total, count, out=np.full(len(rounds), np.nan), where=count > 0)
     return mean

@@ -37,34 +37,34 @@ from dmtl.results.report.trust_history import trust_history, trust_varies
 __all__ = ["Picture", "errors_by_task", "write_page"]
 
 _MOST_DETAILED = 4
-"""Runs that get figures of their own effects and gains."""
+"""The largest number of runs that get figures of their own effects and gains."""
 _MOST_ON_GRAPH = 200
-"""Ranks beyond which the links of a drawn graph cannot be told apart."""
+"""With more ranks than this, the links of a drawn graph cannot be distinguished."""
 
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """A figure with its texts."""
+    """A rendered figure with its title, alternative text and caption."""
 
     section: str
-    """where it goes: forest, validation, errors, gain, calibration, overview, graph, history, matrix or paper"""
+    """The page's section: forest, validation, errors, gain, calibration, overview, graph, history, matrix or paper."""
     file: str
-    """name of its PNG file"""
+    """The name of the PNG file."""
     content: bytes
     title: str
     alt: str
-    """what it shows, for readers who cannot see it"""
+    """A description of the figure for readers who cannot see it."""
     caption: str
     run: str = ""
-    """name of the run, for sections that each run has"""
+    """The name of the run, for sections that have a figure for each run."""
 
     @property
     def embedded(self) -> str:
-        """Its content as a data URL."""
+        """The PNG content as a data URL."""
         return "data:image/png;base64," + base64.b64encode(self.content).decode("ascii")
 
     def as_html(self) -> str:
-        """Return it with its title and caption; without content it has only these."""
+        """Return the HTML of the title, the image and the caption. The image is left out if there is no content."""
         image = f'<img src="{self.embedded}" alt="{escape(self.alt)}">' if self.content else ""
         return f"<h3>{escape(self.title)}</h3>\n<figure>{image}<figcaption>{escape(self.caption)}</figcaption></figure>"
 
@@ -76,32 +76,35 @@ def write_page(
     warnings: Sequence[str],
     folder: Path,
     fitted: Sequence[Fitted] = (),
-    written: Sequence[Picture] = (),
+    extra_pictures: Sequence[Picture] = (),
 ) -> Path:
     """Write report.html and its figures into ``folder`` and return the path of the page.
 
     ``table`` is the ``grid`` of the summaries, and ``fitted`` are the runs with a summary of their models.
-    ``written`` are further pictures, whose files exist.
+    ``extra_pictures`` are further pictures, whose files have been written already.
     Raises ConfigError if matplotlib or jinja2 is not installed.
     """
     if not (find_spec("matplotlib") and find_spec("jinja2")):
         raise ConfigError("report figures need matplotlib and jinja2: pip install 'dmtl[report]'.")
     pictures = [*_pictures_of_models(fitted[:_MOST_DETAILED]), *_pictures(runs, summaries, table)]
-    html = _render(runs, summaries, table, warnings, [*pictures, *written], fitted)
+    html = _render(runs, summaries, table, warnings, [*pictures, *extra_pictures], fitted)
     with writing(folder):
         folder.mkdir(parents=True, exist_ok=True)
-        for name, content in (*((one.file, one.content) for one in pictures), ("report.html", html.encode())):
-            with replacing(folder / name) as file:  # A link in somebody else's folder may lead to any file.
+        for name, content in (
+            *((picture.file, picture.content) for picture in pictures),
+            ("report.html", html.encode()),
+        ):
+            with replacing(folder / name) as file:  # A symlink in somebody else's folder may lead to any file.
                 file.write(content)
     return folder / "report.html"
 
 
 def errors_by_task(summaries: Sequence[RunReport]) -> list[tuple[str, list[Outcome | None]]]:
-    """Return a row per task: its label, and its result in each run, None if the run has no such task."""
-    by_rank = [{outcome.rank: outcome for outcome in summary.outcomes} for summary in align_tasks(summaries)]
+    """Return a row per task with its label and its outcome in each run, which is None if the run lacks the task."""
+    outcomes_by_rank = [{outcome.rank: outcome for outcome in summary.outcomes} for summary in align_tasks(summaries)]
     rows = []
-    for rank in sorted(set().union(*by_rank)):
-        row = [outcomes.get(rank) for outcomes in by_rank]
+    for rank in sorted(set().union(*outcomes_by_rank)):
+        row = [outcomes.get(rank) for outcomes in outcomes_by_rank]
         rows.append((next(outcome.label for outcome in row if outcome), row))
     return rows
 
@@ -112,7 +115,7 @@ def _render(
     table: Grid | None,
     warnings: Sequence[str],
     pictures: Sequence[Picture],
-    fitted: Sequence[Fitted],
+    fits: Sequence[Fitted],
 ) -> str:
     from jinja2 import Environment, PackageLoader, StrictUndefined
 
@@ -125,16 +128,16 @@ def _render(
     environment.filters.update(number=number, significant=significant, short=short)
     environment.globals.update(difference=difference, judge_gain=judge_gain)
     template = environment.get_template("page.html.j2")
-    grid_only = _grid_only(summaries, table)
-    shown = [] if grid_only else list(zip(runs, summaries, strict=True))
+    is_grid_only = _grid_only(summaries, table)
+    detailed_runs = [] if is_grid_only else list(zip(runs, summaries, strict=True))
     return template.render(
         summaries=summaries,
         answers=[
-            *(sentence for fit in fitted for sentence in fit.describe()),
+            *(sentence for fit in fits for sentence in fit.describe()),
             *answers(summaries),
             *baseline_advice(runs, summaries),
         ],
-        fitted=fitted[:_MOST_DETAILED],
+        fitted=fits[:_MOST_DETAILED],
         tested=any(summary.metric for summary in summaries),
         with_trust=any(map(trust_varies, runs)),
         open_ended=[bool(run.config.get("stop")) and any(rank.ended for rank in run.ranks) for run in runs],
@@ -143,15 +146,16 @@ def _render(
         grid=table,
         status_shares=status_shares(summaries),
         warnings=warnings,
-        grid_only=grid_only,
-        tasks=errors_by_task([summary for _, summary in shown]),
+        grid_only=is_grid_only,
+        tasks=errors_by_task([summary for _, summary in detailed_runs]),
         held_out=held_out_note(summaries),
-        test_sets=describe_test_sets(one.test_set for one in summaries) * any(one.metric for one in summaries),
+        test_sets=describe_test_sets(report.test_set for report in summaries)
+        * any(report.metric for report in summaries),
         many_ranks=max(summary.ranks for summary in summaries) > MANY_RANKS,
-        quartiles=[quartiles(summary) for _, summary in shown],
+        quartiles=[quartiles(summary) for _, summary in detailed_runs],
         metrics=", ".join(dict.fromkeys(metric_text(summary.metric) for summary in summaries)),
         first_command=_format_command(runs[0]),
-        setups=[_describe_setup(run, summary) for run, summary in shown],
+        setups=[_describe_setup(run, summary) for run, summary in detailed_runs],
     )
 
 
@@ -161,7 +165,7 @@ def _grid_only(summaries: Sequence[RunReport], table: Grid | None) -> bool:
 
 
 def _describe_setup(run: Run, summary: RunReport) -> dict[str, Any]:
-    """Return what is needed to reproduce a run."""
+    """Return the settings, the command and the environment that are needed to reproduce a run."""
     try:
         toml = read_text(run.folder / "config.toml", LARGEST_CONFIG)
     except (OSError, UnicodeDecodeError):
@@ -177,23 +181,26 @@ def _format_command(run: Run) -> str:
 
 
 def _describe_environment(run: Run) -> Mapping[str, str]:
-    """Return the environments of all ranks, each value once."""
+    """Return the hosts, versions and other facts of the ranks' environments, listing each distinct value once."""
     starts = [rank.start for rank in run.ranks]
 
-    def once(values: Sequence[str]) -> str:
+    def join_distinct(values: Sequence[str]) -> str:
         return ", ".join(dict.fromkeys(filter(None, values)))
 
-    def pairs(key: str) -> str:
-        return once([f"{name} {value}" for start in starts for name, value in start.get(key, {}).items() if value])
+    def join_items(key: str) -> str:
+        return join_distinct(
+            [f"{name} {value}" for start in starts for name, value in start.get(key, {}).items() if value]
+        )
 
     return {
-        "hosts": once([str(start.get("host", "")) for start in starts]),
-        "MPI library": once([str(start.get("mpi", "")) for start in starts]) or "none: simulated in one process",
-        "job": pairs("job") or "none",
-        "versions": pairs("versions"),
-        "Python": once([str(start.get("python", "")) for start in starts]),
-        "platform": once([str(start.get("platform", "")) for start in starts]),
-        "threads": pairs("threads") or "not set",
+        "hosts": join_distinct([str(start.get("host", "")) for start in starts]),
+        "MPI library": join_distinct([str(start.get("mpi", "")) for start in starts])
+        or "none: simulated in one process",
+        "job": join_items("job") or "none",
+        "versions": join_items("versions"),
+        "Python": join_distinct([str(start.get("python", "")) for start in starts]),
+        "platform": join_distinct([str(start.get("platform", "")) for start in starts]),
+        "threads": join_items("threads") or "not set",
     }
 
 
@@ -202,14 +209,14 @@ def _file_name(kind: str, index: int, run: str) -> str:
     return f"{kind}-{index + 1}-{slug}.png"
 
 
-def _pictures_of_models(fitted: Sequence[Fitted]) -> Iterator[Picture]:
+def _pictures_of_models(fits: Sequence[Fitted]) -> Iterator[Picture]:
     """Yield the forest plot or the curves of each run, and its cross-validated gains and calibration."""
     from dmtl.results.report._curve_figure import curve_plot
     from dmtl.results.report._forest import can_draw_forest, forest_plot
     from dmtl.results.report._score_figures import calibration_plot, gain_plot
     from dmtl.results.report.figures import png
 
-    for index, fit in enumerate(fitted):
+    for index, fit in enumerate(fits):
         figures = []
         if can_draw_forest(fit.model):
             figures.append(("forest", "forest", forest_plot(fit.model), _FOREST_ALT, _FOREST))
@@ -225,32 +232,37 @@ def _pictures_of_models(fitted: Sequence[Fitted]) -> Iterator[Picture]:
 
 
 def _pictures(runs: Sequence[Run], summaries: Sequence[RunReport], table: Grid | None) -> list[Picture]:
+    """Return the pictures of the runs' errors, learning curves, tuning and trust, or only the heat map of many runs."""
     from dmtl.results.report.figures import curves, png, streams
     from dmtl.results.report.heat_map import heat_map
 
-    grid_only = _grid_only(summaries, table)
-    heat = []
+    is_grid_only = _grid_only(summaries, table)
+    heat_maps = []
     if table:
         alt = f"Errors of {len(table.rows)} screens under {len(table.columns)} attacks. The numbers are in the table."
-        section = "errors" if grid_only else "overview"
-        heat.append(Picture(section, "heat.png", png(heat_map(table)), "Screens and attacks", alt, _HEAT))
-    if grid_only:
-        return heat
-    stream = streams(summaries)
+        section = "errors" if is_grid_only else "overview"
+        heat_maps.append(Picture(section, "heat.png", png(heat_map(table)), "Screens and attacks", alt, _HEAT))
+    if is_grid_only:
+        return heat_maps
+    stream_figure = streams(summaries)
     alt = "Errors on new rows by round, mean and range over honest ranks. The last values are in the table."
     caption = _CURVES + _PERSONALISED * any(run.config.get("personalise") for run in runs)
     return [
         *_pictures_of_test_rows(summaries),
         Picture("overview", "curves.png", png(curves(summaries)), "Learning curves", _curves_alt(summaries), caption),
-        *([Picture("overview", "stream.png", png(stream), "Errors on new rows", alt, _STREAM)] if stream else []),
-        *heat,
+        *(
+            [Picture("overview", "stream.png", png(stream_figure), "Errors on new rows", alt, _STREAM)]
+            if stream_figure
+            else []
+        ),
+        *heat_maps,
         *_pictures_of_tuning(runs, summaries),
         *_pictures_of_trust(runs, summaries),
     ]
 
 
 def _pictures_of_tuning(runs: Sequence[Run], summaries: Sequence[RunReport]) -> Iterator[Picture]:
-    """Yield the held-out loss along the paths of each tuned run."""
+    """Yield a picture of the held-out loss at each tried value, for each tuned run."""
     from dmtl.results.report._tuning_figure import draw_searches
     from dmtl.results.report.figures import png
 
@@ -263,26 +275,28 @@ def _pictures_of_tuning(runs: Sequence[Run], summaries: Sequence[RunReport]) -> 
 
 
 def _pictures_of_test_rows(summaries: Sequence[RunReport]) -> Iterator[Picture]:
-    """Yield the errors by task, each run's gains and the calibration. Probabilities are judged by their log loss."""
+    """Yield pictures of the errors by task, each run's gains and the calibration. Classifiers use their log loss."""
     from dmtl.results.report._score_figures import calibration_plot, gain_plot
     from dmtl.results.report.figures import MOST_BARS, errors, metric_text, png, run_colour
 
-    judged = [summary.by_log_loss() for summary in summaries]
-    if len({summary.metric for summary in judged}) > 1:
-        judged = list(summaries)
-    if any(summary.metric for summary in judged):
-        caption = _DISTRIBUTIONS if max(len(summary.outcomes) for summary in judged) > MOST_BARS else _ERRORS
-        if any(summary.baseline for summary in judged):
+    reports = [summary.by_log_loss() for summary in summaries]
+    if len({summary.metric for summary in reports}) > 1:
+        reports = list(summaries)
+    if any(summary.metric for summary in reports):
+        caption = _DISTRIBUTIONS if max(len(summary.outcomes) for summary in reports) > MOST_BARS else _ERRORS
+        if any(summary.baseline for summary in reports):
             caption += " The black line is the local baseline, which learns without cooperation."
-        yield Picture("errors", "errors.png", png(errors(judged)), "Errors by task", _errors_alt(judged), caption)
-    compared = [(index, summary) for index, summary in enumerate(judged) if summary.gain is not None]
-    for index, summary in compared[:_MOST_DETAILED]:
+        yield Picture("errors", "errors.png", png(errors(reports)), "Errors by task", _errors_alt(reports), caption)
+    reports_with_gain = [(index, summary) for index, summary in enumerate(reports) if summary.gain is not None]
+    for index, summary in reports_with_gain[:_MOST_DETAILED]:
         gains = [(outcome.label, outcome.gain) for outcome in summary.outcomes if outcome.gain is not None]
         content = png(gain_plot(gains, metric_text(summary.metric)))
         caption = f"{summary.name} against {summary.baseline}. {_GAIN}"
         yield Picture("gain", _file_name("gain", index, summary.name), content, summary.name, _GAIN_ALT, caption)
-    if curves := {one.name: one.classes.calibration for one in summaries if one.classes and one.classes.calibration}:
-        colours = {one.name: run_colour(summaries, index) for index, one in enumerate(summaries)}
+    if curves := {
+        report.name: report.classes.calibration for report in summaries if report.classes and report.classes.calibration
+    }:
+        colours = {report.name: run_colour(summaries, index) for index, report in enumerate(summaries)}
         content = png(calibration_plot(curves, colours))
         yield Picture("calibration", "calibration.png", content, "Calibration", _CALIBRATION_ALT, _CALIBRATION)
 
@@ -295,16 +309,16 @@ def _pictures_of_trust(runs: Sequence[Run], summaries: Sequence[RunReport]) -> I
 
     for index, (run, summary) in enumerate(zip(runs, summaries, strict=True)):
         name = summary.name
-        varies = trust_varies(run)
-        if run.size <= _MOST_ON_GRAPH and (run.byzantine or varies):
+        has_varying_weights = trust_varies(run)
+        if run.size <= _MOST_ON_GRAPH and (run.byzantine or has_varying_weights):
             alt = f"Graph of {name}, its links coloured by trust."
             content = png(trust_map(run, name))
             yield Picture("graph", _file_name("trust", index, name), content, name, alt, _trust_caption(summary))
-        if varies and (figure := trust_history(run, name)):
+        if has_varying_weights and (figure := trust_history(run, name)):
             alt = f"Trust over time in {name}: a row per link, honest and Byzantine neighbours in two panels."
             caption = _status_caption(summary)
             yield Picture("history", _file_name("history", index, name), png(figure), name, alt, caption)
-        if varies and (figure := trust_matrices(run, name)):
+        if has_varying_weights and (figure := trust_matrices(run, name)):
             alt = f"Matrices of trust in {name} at some rounds: receivers by senders."
             yield Picture("matrix", _file_name("matrix", index, name), png(figure), name, alt, _trust_caption(summary))
 
@@ -354,23 +368,23 @@ _HEAT = (
 
 
 def _errors_alt(summaries: Sequence[RunReport]) -> str:
-    parts = [f"{one.name} {number(one.error)} (worst {number(one.worst)})" for one in summaries]
+    parts = [f"{run.name} {number(run.error)} (worst {number(run.worst)})" for run in summaries]
     return f"Errors of each rank by run. Means: {', '.join(parts)}. The numbers are in the table by task."
 
 
 def _curves_alt(summaries: Sequence[RunReport]) -> str:
-    parts = [f"{one.name}: loss {number(one.loss)}, disagreement {number(one.disagreement)}" for one in summaries]
+    parts = [f"{run.name}: loss {number(run.loss)}, disagreement {number(run.disagreement)}" for run in summaries]
     return f"Loss, test error and disagreement by round. At the end, {'; '.join(parts)}."
 
 
 def _trust_caption(summary: RunReport) -> str:
-    ranks = f"{summary.name}: {summary.ranks} ranks, {summary.byzantine or 'none'} of them Byzantine"
+    intro = f"{summary.name}: {summary.ranks} ranks, {summary.byzantine or 'none'} of them Byzantine"
     if summary.defence and summary.error is not None:
-        ranks += f"; error {number(summary.error)}; attack: {summary.defence.verdict}"
+        intro += f"; error {number(summary.error)}; attack: {summary.defence.verdict}"
     if summary.trust_honest is None:
-        return f"{ranks}; no message was judged."
-    byzantine = "" if summary.trust_byzantine is None else f", in Byzantine ones {summary.trust_byzantine:.2f}"
-    return f"{ranks}. Mean trust in honest neighbours {summary.trust_honest:.2f}{byzantine}."
+        return f"{intro}; no message was judged."
+    byzantine_text = "" if summary.trust_byzantine is None else f", in Byzantine ones {summary.trust_byzantine:.2f}"
+    return f"{intro}. Mean trust in honest neighbours {summary.trust_honest:.2f}{byzantine_text}."
 
 
 def _status_caption(summary: RunReport) -> str:

@@ -14,26 +14,26 @@ __all__ = ["online"]
 
 
 def online(run: Run) -> Online | None:
-    """Return the results of the honest ranks on the rows of their streams; None if no rank has had one."""
+    """Return the results of the honest ranks on the rows of their streams, or None if no rank has drawn a row."""
     rows = rows_of(run.honest)
     ranks = [rank for rank in run.honest if rank.rank in rows]
     if not ranks:
         return None
     losses = [rank.last("online_loss") for rank in ranks]
     loss = sum(value for value in losses if value is not None) if all(map(_is_finite, losses)) else None
-    best = hindsight(run, rows)
+    best_losses = hindsight(run, rows)
     errors = {rank.rank: value for rank in ranks if (value := rank.last("online_error")) is not None}
-    worst = max(errors, key=lambda rank: (np.isnan(errors[rank]), errors[rank]), default=None)
+    worst_rank = max(errors, key=lambda rank: (np.isnan(errors[rank]), errors[rank]), default=None)
     return Online(
         rows=sum(rows.values()),
         error=_mean(list(errors.values())),
-        worst=None if worst is None else errors[worst],
-        worst_rank=worst,
+        worst=None if worst_rank is None else errors[worst_rank],
+        worst_rank=worst_rank,
         recent=_mean([value for rank in ranks if (value := rank.last("recent_error")) is not None]),
         loss=loss,
-        regret=difference(loss, best.common),
-        regret_local=difference(loss, best.local),
-        no_regret=best.unknown or ("" if loss is not None else "the loss of a rank is unknown"),
+        regret=difference(loss, best_losses.common),
+        regret_local=difference(loss, best_losses.local),
+        no_regret=best_losses.unknown or ("" if loss is not None else "the loss of a rank is unknown"),
         cumulative=_spread(ranks, "online_error"),
         windowed=_spread(ranks, "recent_error"),
     )
@@ -48,18 +48,20 @@ def _mean(values: Sequence[float]) -> float | None:
 
 
 def _spread(ranks: Sequence[RankRun], key: str) -> Spread:
-    """Return mean, lowest and highest finite value over the ranks by round."""
-    by_round: dict[int, list[float]] = {}
+    """Return the mean, the lowest and the highest finite value of the column ``key`` over the ranks, by round."""
+    values_by_round: dict[int, list[float]] = {}
     for rank in ranks:
         for round, value in zip(_column(rank, "round"), _column(rank, key), strict=False):
             if np.isfinite(round) and np.isfinite(value):
-                by_round.setdefault(int(round), []).append(float(value))
-    rounds = sorted(by_round)
+                values_by_round.setdefault(int(round), []).append(float(value))
+    rounds = sorted(values_by_round)
 
-    def each(measure: Callable[[list[float]], float]) -> tuple[float, ...]:
-        return tuple(float(measure(by_round[round])) for round in rounds)
+    def reduce_rounds(measure: Callable[[list[float]], float]) -> tuple[float, ...]:
+        return tuple(float(measure(values_by_round[round])) for round in rounds)
 
-    return Spread(tuple(rounds), each(lambda values: float(np.mean(values))), each(min), each(max))
+    return Spread(
+        tuple(rounds), reduce_rounds(lambda values: float(np.mean(values))), reduce_rounds(min), reduce_rounds(max)
+    )
 
 
 def _column(rank: RankRun, key: str) -> Column:

@@ -22,26 +22,27 @@ if TYPE_CHECKING:
 __all__ = ["RELATIVE_USE", "TRUST", "compute_relative_use", "draw_trust", "trust_colours", "trust_map"]
 
 Positions = dict[int, NDArray[np.float64]]
-"""(2,) where each rank is drawn"""
+"""The point, with shape (2,), at which each rank is drawn."""
 
 TRUST = "trust of the receiver in the sender"
-"""label of the colour bar"""
+"""The label of the colour bar for the trust itself."""
 RELATIVE_USE = "use of a message / an even share"
 """The label of the colour bar for ``compute_relative_use``."""
 MOST_NAMES = 60
-"""ranks up to which nodes have names"""
+"""The largest number of ranks for which the nodes are labelled."""
 _FEW = 12
-"""Up to so many ranks a random or given graph is drawn on a circle, where no link crosses a rank or its name."""
+"""With at most this many ranks, a random or given graph is drawn on a circle, where no link crosses a rank or its name.
+"""
 UNJUDGED = "#bbbbbb"
 _FAINT = 0.45
 """The opacity of the other links in a run that has links from Byzantine ranks."""
 
 
-def trust_colours(unjudged: str = UNJUDGED) -> Colormap:
+def trust_colours(unjudged_colour: str = UNJUDGED) -> Colormap:
     """Return the colours of all figures of trust, from pale yellow for 0 to dark for 1."""
     from matplotlib import colormaps
 
-    return colormaps["viridis_r"].with_extremes(bad=unjudged)
+    return colormaps["viridis_r"].with_extremes(bad=unjudged_colour)
 
 
 def compute_relative_use(trust: NDArray[np.float64]) -> NDArray[np.float64]:
@@ -50,13 +51,13 @@ def compute_relative_use(trust: NDArray[np.float64]) -> NDArray[np.float64]:
     A median uses only a small part of every message, so its trust is low even in honest senders. The even share is the
     mean trust, but at least 1 / (k + 1), so that a receiver that rejects nearly everything does not seem to use it.
     """
-    judged = trust[np.isfinite(trust)]
-    even_share = max(float(judged.sum()) / max(len(judged), 1), 1 / (len(trust) + 1))
+    finite_trust = trust[np.isfinite(trust)]
+    even_share = max(float(finite_trust.sum()) / max(len(finite_trust), 1), 1 / (len(trust) + 1))
     return trust / even_share
 
 
 def trust_map(run: Run, title: str) -> Figure:
-    """Return the graph; each arrow has the colour of the relative use of its message at the last evaluation."""
+    """Return a figure of the graph, whose arrows show the relative use of each message at the last evaluation."""
     growth = float(np.clip(run.size / MANY_RANKS, 1, 2.5)) ** 0.5  # Each rank keeps its area, up to a page's width.
     figure = new_figure(4.4, 4.0) if run.size <= _FEW else new_figure(6.4 * growth, 5.4 * growth)
     axes = figure.add_subplot()
@@ -65,9 +66,9 @@ def trust_map(run: Run, title: str) -> Figure:
 
 
 def draw_trust(axes: Axes, run: Run, title: str, scale: float = 1.0, is_relative: bool = False) -> ScalarMappable:
-    """Draw the graph into some axes, with ranks of that ``scale``, and return its colour scale.
+    """Draw the graph into ``axes``, with nodes whose size is multiplied by ``scale``, and return its colour scale.
 
-    The colours show the trust itself, or if it ``is_relative`` that of ``compute_relative_use``.
+    The colours show the trust itself or, if ``is_relative`` is true, the result of ``compute_relative_use``.
     """
     from matplotlib.cm import ScalarMappable
     from matplotlib.colors import Normalize
@@ -80,17 +81,17 @@ def draw_trust(axes: Axes, run: Run, title: str, scale: float = 1.0, is_relative
     size = scale**2 * float(np.clip(4400 / run.size, 25, 220))
     colours = ScalarMappable(Normalize(0, 1), trust_colours())
     for rank in run.ranks:
-        uses = compute_relative_use(rank.trust) if is_relative else rank.trust
-        _draw_arrows(axes, run, rank, uses, positions, (size, colours))
-    for number in range(run.size):
-        _draw_node(axes, run, number, positions[number], size)
+        weights = compute_relative_use(rank.trust) if is_relative else rank.trust
+        _draw_arrows(axes, run, rank, weights, positions, (size, colours))
+    for rank_number in range(run.size):
+        _draw_node(axes, run, rank_number, positions[rank_number], size)
     if run.size <= MOST_NAMES:
         _draw_names(axes, run, positions, size, scale)
     return colours
 
 
 def _layout(run: Run) -> Positions:
-    """Return the layout of ``dmtl topology``; a spring layout if config.toml is missing."""
+    """Return the positions of the ranks as ``dmtl topology`` draws them, or a spring layout without config.toml."""
     graph = nx.Graph()
     graph.add_nodes_from(range(run.size))
     graph.add_edges_from((source, rank.rank) for rank in run.ranks for source in rank.sources)
@@ -103,76 +104,85 @@ def _draw_arrows(
     axes: Axes,
     run: Run,
     rank: RankRun,
-    uses: NDArray[np.float64],
+    weights: NDArray[np.float64],
     positions: Positions,
-    look: tuple[float, ScalarMappable],
+    style: tuple[float, ScalarMappable],
 ) -> None:
     """Draw the in-links of one rank, curved so that the two directions of a link do not overlap."""
     from matplotlib.patches import FancyArrowPatch
 
-    size, colours = look
-    many = run.size > MOST_NAMES
-    byzantine = rank.rank in run.byzantine
-    for source, trust in zip(rank.sources, np.minimum(uses, 1.0).tolist(), strict=True):
-        unjudged = np.isnan(trust)
-        is_attack = source in run.byzantine and not byzantine
+    size, colours = style
+    has_many_ranks = run.size > MOST_NAMES
+    is_byzantine = rank.rank in run.byzantine
+    for source, trust in zip(rank.sources, np.minimum(weights, 1.0).tolist(), strict=True):
+        is_unjudged = np.isnan(trust)
+        is_attack = source in run.byzantine and not is_byzantine
         width = 2.6 if is_attack else 0.9
         arrow = FancyArrowPatch(
             (positions[source][0], positions[source][1]),
             (positions[rank.rank][0], positions[rank.rank][1]),
             connectionstyle="arc3,rad=0.08",
             arrowstyle="-|>",
-            mutation_scale=5 if many else 12 if is_attack else 8,
+            mutation_scale=5 if has_many_ranks else 12 if is_attack else 8,
             alpha=_FAINT if run.byzantine and not is_attack else 1.0,
-            linewidth=0.4 if many or byzantine else width,
-            color=UNJUDGED if unjudged else colours.to_rgba(np.array([trust]))[0],
+            linewidth=0.4 if has_many_ranks or is_byzantine else width,
+            color=UNJUDGED if is_unjudged else colours.to_rgba(np.array([trust]))[0],
             shrinkA=size**0.5 / 2,
             shrinkB=size**0.5 / 2 + 1,
             # Links from Byzantine ranks are on top, and then those with little trust.
-            zorder=2.5 if is_attack else 1 if unjudged or byzantine else 2 - trust / 2,
+            zorder=2.5 if is_attack else 1 if is_unjudged or is_byzantine else 2 - trust / 2,
         )
         axes.add_patch(arrow)
 
 
-def _draw_node(axes: Axes, run: Run, number: int, at: NDArray[np.float64], size: float) -> None:
-    known = next((rank for rank in run.ranks if rank.rank == number), None)
-    label, marker, colour = ("Byzantine", "s", RED) if number in run.byzantine else ("honest", "o", "#1d3557")
-    if not known:
+def _draw_node(axes: Axes, run: Run, rank_number: int, position: NDArray[np.float64], size: float) -> None:
+    rank_run = next((rank for rank in run.ranks if rank.rank == rank_number), None)
+    label, marker, colour = ("Byzantine", "s", RED) if rank_number in run.byzantine else ("honest", "o", "#1d3557")
+    if not rank_run:
         label = "no file"
         colour = "#999999"
-    x = float(at[0])
-    y = float(at[1])
+    x = float(position[0])
+    y = float(position[1])
     axes.scatter([x], [y], s=size, marker=marker, color=colour, edgecolors="white", zorder=3, label=label)
 
 
 def _draw_names(axes: Axes, run: Run, positions: Positions, size: float, scale: float) -> None:
-    """Write short names into their nodes, and each long one on the side where it covers least of nodes and names."""
+    """Write short names into their nodes, and each long name on the side where it overlaps nodes and names least."""
     labels = {rank.rank: literal(rank.label.removeprefix("rank "), rank.rank) for rank in run.ranks}
-    font = 9 * scale
+    font_size = 9 * scale
     axes.autoscale_view()
     axes.apply_aspect()
     # All lengths are in points. The legend and the colour bar will take a part of the axes' present room.
-    centres = axes.transData.transform([positions[number] for number in range(run.size)]) * 0.9 * 72 / axes.figure.dpi
+    centres = (
+        axes.transData.transform([positions[rank_number] for rank_number in range(run.size)])
+        * 0.9
+        * 72
+        / axes.figure.dpi
+    )
     radius = size**0.5 / 2
     boxes = [(centre, np.full(2, radius)) for centre in centres]
     angles = np.arange(12) * np.pi / 6
     directions = np.column_stack([np.cos(angles), np.sin(angles)])
-    for number, centre in enumerate(centres):
-        name = labels.get(number, str(number))
-        x, y = positions[number].tolist()
+    for rank_number, centre in enumerate(centres):
+        name = labels.get(rank_number, str(rank_number))
+        x, y = positions[rank_number].tolist()
         if len(name) <= 3 and size > 120 * scale**2:
-            axes.text(x, y, name, color="white", ha="center", va="center_baseline", size=font, weight="bold", zorder=4)
+            axes.text(
+                x, y, name, color="white", ha="center", va="center_baseline", size=font_size, weight="bold", zorder=4
+            )
             continue
-        half_size = font * np.array([0.32 * len(name), 0.6])
+        half_size = font_size * np.array([0.32 * len(name), 0.6])
         offsets = directions / np.abs(directions).max(axis=1, keepdims=True) * (half_size + radius + 1)
-        covered = sum(
+        overlap = sum(
             np.maximum(half_size + extent - np.abs(centre + offsets - middle), 0).prod(axis=1)
             for middle, extent in boxes
         )
-        outwards = directions @ (centre - centres.mean(axis=0))  # Most links are in the middle.
-        offset = offsets[np.lexsort((-outwards, covered))[0]]
+        outward_score = directions @ (centre - centres.mean(axis=0))  # Most links are in the middle.
+        offset = offsets[np.lexsort((-outward_score, overlap))[0]]
         boxes.append((centre + offset, half_size))
-        axes.annotate(name, (x, y), offset, textcoords="offset points", ha="center", va="center", size=font, zorder=4)
+        axes.annotate(
+            name, (x, y), offset, textcoords="offset points", ha="center", va="center", size=font_size, zorder=4
+        )
 
 
 def _add_legend(figure: Figure, axes: Axes, run: Run, colours: ScalarMappable) -> None:

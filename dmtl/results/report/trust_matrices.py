@@ -20,17 +20,17 @@ if TYPE_CHECKING:
 __all__ = ["order_ranks", "trust_at", "trust_matrices"]
 
 MOST_RANKS = 60
-"""ranks up to which there is a figure"""
+"""The largest number of ranks for which the figure is drawn."""
 MOST_NAMES = 16
-"""ranks up to which rows and columns have names"""
+"""The largest number of ranks for which the rows and columns are labelled."""
 PANELS = 5
 UNLINKED = "#dddddd"
 
 
 def trust_matrices(run: Run, title: str) -> Figure | None:
-    """Return matrices at some rounds side by side, a row per honest receiver and a column per sender.
+    """Return a figure of the trust matrices of a few rounds, with a row per honest receiver and a column per sender.
 
-    None if no message was judged or there are too many ranks.
+    The result is None if no message was judged, or if there are too many ranks.
     """
     from matplotlib.cm import ScalarMappable
     from matplotlib.colors import Normalize
@@ -57,38 +57,45 @@ def trust_matrices(run: Run, title: str) -> Figure | None:
 def trust_at(run: Run) -> tuple[list[int], NDArray[np.float64]]:
     """Return up to five evaluated rounds, the first and the last among them, and the trust in each.
 
-    (rounds, n, n): the receiver's trust in the sender, NaN where there is no link or no message was judged.
+    The trust has the shape (rounds, n, n), indexed by round, receiver and sender. It is NaN where there is no link or
+    no message was judged.
     """
-    rounds, *kinds = histories(run)
-    judged = [at for at in range(len(rounds)) if any(np.isfinite(kind.trust[:, at]).any() for kind in kinds)]
-    chosen = sorted(
-        {judged[at] for at in np.linspace(0, len(judged) - 1, PANELS).round().astype(int)} if judged else ()
+    rounds, *link_histories = histories(run)
+    judged_columns = [
+        index
+        for index in range(len(rounds))
+        if any(np.isfinite(link_history.trust[:, index]).any() for link_history in link_histories)
+    ]
+    columns = sorted(
+        {judged_columns[index] for index in np.linspace(0, len(judged_columns) - 1, PANELS).round().astype(int)}
+        if judged_columns
+        else ()
     )
-    trust = np.full((len(chosen), run.size, run.size), np.nan)
-    for kind in kinds:
-        for (source, target), history in zip(kind.links, kind.trust, strict=True):
+    trust = np.full((len(columns), run.size, run.size), np.nan)
+    for link_history in link_histories:
+        for (source, target), history in zip(link_history.links, link_history.trust, strict=True):
             if 0 <= source < run.size:
-                trust[:, target, source] = history[chosen]
-    return [rounds[at] for at in chosen], trust
+                trust[:, target, source] = history[columns]
+    return [rounds[index] for index in columns], trust
 
 
 def order_ranks(run: Run) -> tuple[list[int], list[int]]:
-    """Return the ranks with related tasks side by side and Byzantine ranks last, and where each further group begins.
+    """Return the ranks with related tasks adjacent and Byzantine ranks last, and the index of each group border.
 
-    Related are tasks with the same label, and those of one cluster of 'synthetic' data.
+    Tasks are related if they have the same label, or belong to one cluster of 'synthetic' data.
     """
     labels = {rank.rank: rank.label for rank in run.ranks if rank.rank not in run.byzantine}
-    grouped = len(set(labels.values())) < len(labels)  # Labels that all differ say nothing about groups.
+    has_shared_labels = len(set(labels.values())) < len(labels)  # Labels that all differ say nothing about groups.
     clusters = _count_clusters(run)
 
-    def group(rank: int) -> tuple[bool, int, str]:
+    def get_group_key(rank: int) -> tuple[bool, int, str]:
         if rank in run.byzantine:
             return True, 0, ""
-        return False, rank % clusters, labels.get(rank, "") if grouped else ""
+        return False, rank % clusters, labels.get(rank, "") if has_shared_labels else ""
 
-    order = sorted(range(run.size), key=lambda rank: (*group(rank), rank))
-    groups = [group(rank) for rank in order]
-    return order, [at for at in range(1, len(order)) if groups[at] != groups[at - 1]]
+    order = sorted(range(run.size), key=lambda rank: (*get_group_key(rank), rank))
+    groups = [get_group_key(rank) for rank in order]
+    return order, [index for index in range(1, len(order)) if groups[index] != groups[index - 1]]
 
 
 def _count_clusters(run: Run) -> int:
@@ -97,20 +104,22 @@ def _count_clusters(run: Run) -> int:
     partition: Any = run.config.get("partition") or {}
     if not isinstance(data, dict) or not isinstance(partition, dict):
         return 1
-    known = data.get("name") == "synthetic" and data.get("shape", "clustered") == "clustered"
-    count = data.get("clusters", 3) if known and partition.get("name", "natural") == "natural" else 1
+    is_clustered = data.get("name") == "synthetic" and data.get("shape", "clustered") == "clustered"
+    count = data.get("clusters", 3) if is_clustered and partition.get("name", "natural") == "natural" else 1
     return count if isinstance(count, int) and count >= 1 else 1
 
 
 def _draw_panel(axes: Axes, matrix: NDArray[np.float64], borders: Sequence[int], rows: int) -> None:
-    shown = np.ma.masked_invalid(matrix)
-    axes.pcolormesh(shown, cmap=trust_colours(UNLINKED), vmin=0, vmax=1)
+    masked_matrix = np.ma.masked_invalid(matrix)
+    axes.pcolormesh(masked_matrix, cmap=trust_colours(UNLINKED), vmin=0, vmax=1)
     axes.set_aspect("equal")
     axes.invert_yaxis()
     axes.tick_params(length=0, labelsize=6)
     for border in borders:
-        byzantine = border >= rows
-        axes.axvline(border, color=RED if byzantine else "white", linewidth=1.6 if byzantine else 1.0)
+        is_byzantine_border = border >= rows
+        axes.axvline(
+            border, color=RED if is_byzantine_border else "white", linewidth=1.6 if is_byzantine_border else 1.0
+        )
         if border < rows:
             axes.axhline(border, color="white", linewidth=1.0)
 
