@@ -1,1 +1,1 @@
-"""The command line: one module per command, and helpers whose names begin with an underscore."""
+"""The command line, with one module for each command. The names of helper modules begin with an underscore."""

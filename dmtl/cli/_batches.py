@@ -1,4 +1,4 @@
-"""What ``dmtl check`` says about batches: which work runs task by task, and why."""
+"""The section of ``dmtl check`` about batching, which lists the work that runs task by task and the reasons."""
 
 from __future__ import annotations
 
@@ -18,24 +18,28 @@ from dmtl.runtime.simulated import connect_nodes
 __all__ = ["describe_batches"]
 
 _TRIAL_ROUNDS = 4
-"""Only running a component shows whether it can be batched. After so many rounds the batches have settled."""
+"""The number of trial rounds, after which the batches are stable. Only a trial shows if a component can be batched."""
 _LARGEST_TRIAL = 2**18
-"""The most training rows times parameters, of all ranks together, with which these rounds take no noticeable time."""
+"""The largest sum over ranks of training rows times parameters for which the trial rounds take no noticeable time."""
 _UNTRIED = "unknown for the batched nodes: this check trains no tasks of their size. Run with DMTL_BATCHING=verbose"
 _MOST_LINES = 8
 
 
 def describe_batches(plan: Plan, size: int) -> list[Line]:
-    """Return what would fall back to single tasks if one process had all; ``size`` is their rows times parameters."""
+    """Return a line that lists the work which could not be batched if one process had all tasks.
+
+    ``size`` is the sum over all tasks of training rows times parameters.
+    """
     fallbacks = _find_fallbacks(plan, size <= _LARGEST_TRIAL)
-    shown = fallbacks[:_MOST_LINES]
-    if len(fallbacks) > len(shown):
-        shown.append(f"and {len(fallbacks) - len(shown)} more, which DMTL_BATCHING=verbose prints")
-    return [Line("falls_back", fallbacks, "\n".join(shown) or "nothing: many tasks compute each round at once")]
+    lines = fallbacks[:_MOST_LINES]
+    if len(fallbacks) > len(lines):
+        lines.append(f"and {len(fallbacks) - len(lines)} more, which DMTL_BATCHING=verbose prints")
+    return [Line("falls_back", fallbacks, "\n".join(lines) or "nothing: many tasks compute each round at once")]
 
 
-@np.errstate(all="ignore")  # Malicious messages may hold anything.
+@np.errstate(all="ignore")  # Malicious messages may contain any value.
 def _find_fallbacks(plan: Plan, is_small: bool) -> list[str]:
+    """Return a sentence for each part of the work that runs task by task. Trial rounds run only if ``is_small``."""
     if plan.steps_jointly:
         return []
     if not batching_enabled():

@@ -1,4 +1,4 @@
-"""Prints the last lines of ``dmtl run`` and ``dmtl launch``, folded to 100 columns, and where to look next."""
+"""Prints the last lines of ``dmtl run`` and ``dmtl launch``, wrapped to 100 columns, with a hint on the next command."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _INDENT = " " * len("dmtl: ")
 
 
 def say_closing(folder: Path, method: str, ending: Ending, quiet: bool) -> None:
-    """Print the warnings on single sites and tasks, which even a quiet run must not hide, and then the last lines."""
+    """Print the warnings about single sites and tasks, and then, unless ``quiet``, the closing lines of the run."""
     summary = read_model_summary(folder, method)
     for warning in (*ending.sites, *describe_flagged(summary)):
         say(warning, warning=True)
@@ -27,6 +27,6 @@ def say_closing(folder: Path, method: str, ending: Ending, quiet: bool) -> None:
     for text in list_closing_lines(folder, ending, read_defence(folder, summary)):
         say(f"\n{_INDENT}".join(fold(text, width)))
     location = describe_folder(folder)
-    if len(location) > width:  # The command stays in one piece.
+    if len(location) > width:  # The suggested command must not be split across lines.
         location = location.replace("; see: ", f";\n{_INDENT}see: ")
     say(location)

@@ -1,4 +1,4 @@
-"""Tables of results that fit the terminal: no name is broken, and columns without room go into a table below."""
+"""Tables of results that fit the terminal. Names are not truncated, and surplus columns go into a table below."""
 
 from __future__ import annotations
 
@@ -14,52 +14,56 @@ if TYPE_CHECKING:
 __all__ = ["Column", "in_lines", "tables"]
 
 LONGEST = 24
-"""characters of a name in one line, if it has places to break it"""
+"""The maximum number of characters of a name in one line, provided that the name has break points."""
 
 
 class Column(NamedTuple):
     """A column of a table."""
 
     head: str
-    """may have several lines"""
+    """The heading, which may have several lines."""
     cells: Sequence[Any]
-    """texts, also of several lines, or ``rich.text.Text``"""
+    """The cells, as strings that may have several lines, or as ``rich.text.Text``."""
     left: bool = False
-    """whether it is aligned to the left, as names are"""
+    """Whether the column is aligned to the left, as names are."""
 
     @property
     def width(self) -> int:
-        """The length of its longest line."""
+        """The length of the longest line in the heading and the cells."""
         return max(len(line) for text in (self.head, *self.cells) for line in str(text).split("\n"))
 
 
-def tables(columns: Sequence[Column], most: int, keys: int = 1, styles: Sequence[str] = ()) -> Iterator[Table]:
-    """Yield a table, or several if it is wider than ``most``; the first ``keys`` columns are in all of them.
+def tables(
+    columns: Sequence[Column], max_width: int, key_columns: int = 1, styles: Sequence[str] = ()
+) -> Iterator[Table]:
+    """Yield one table, or several if the columns need more than ``max_width`` characters.
 
-    The most important columns come first. Those in which nothing is known are left out. ``styles`` are those of the
-    rows.
+    The first ``key_columns`` columns are repeated in every table. Pass the most important columns first. Other columns
+    whose cells are all empty or "-" are left out. ``styles`` has one style for each row.
     """
     from rich import box
     from rich.table import Table
 
-    known = [column for column in columns[keys:] if any(str(cell) not in ("-", "") for cell in column.cells)]
-    columns = [*columns[:keys], *known]
-    for part in divide_columns([column.width for column in columns], keys, most, gap=1):
+    value_columns = [
+        column for column in columns[key_columns:] if any(str(cell) not in ("-", "") for cell in column.cells)
+    ]
+    columns = [*columns[:key_columns], *value_columns]
+    for indices in divide_columns([column.width for column in columns], key_columns, max_width, gap=1):
         table = Table(box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=0)
-        chosen = [columns[number] for number in part]
-        highest = max(column.head.count("\n") for column in chosen)
-        for column in chosen:
-            head = "\n" * (highest - column.head.count("\n")) + column.head
+        table_columns = [columns[position] for position in indices]
+        max_line_breaks = max(column.head.count("\n") for column in table_columns)
+        for column in table_columns:
+            head = "\n" * (max_line_breaks - column.head.count("\n")) + column.head
             table.add_column(head, justify="left" if column.left else "right", no_wrap=True, min_width=column.width)
-        for index, row in enumerate(zip(*(column.cells for column in chosen), strict=True)):
+        for index, row in enumerate(zip(*(column.cells for column in table_columns), strict=True)):
             table.add_row(*row, style=styles[index] if styles else None)
         yield table
 
 
-def in_lines(name: str, after: str = "-_/+,: ", most: int = LONGEST) -> str:
-    """Return a name in lines of at most ``most`` characters, broken behind the characters ``after`` only."""
+def in_lines(name: str, separators: str = "-_/+,: ", most: int = LONGEST) -> str:
+    """Wrap a name to lines of ``most`` characters, breaking it only after the characters in ``separators``."""
     lines = [""]
-    for part in re.findall(f"[^{re.escape(after)}]*[{re.escape(after)}]?", name):
+    for part in re.findall(f"[^{re.escape(separators)}]*[{re.escape(separators)}]?", name):
         if lines[-1] and len((lines[-1] + part).rstrip()) > most:
             lines.append("")
         lines[-1] += part

@@ -1,4 +1,4 @@
-"""Describes time-varying links and the conditions imposed on a run: late and lost messages, splits, slow ranks."""
+"""Describes time-varying links and the conditions imposed on a run, such as delays, losses, splits and slow ranks."""
 
 from __future__ import annotations
 
@@ -18,36 +18,40 @@ def condition_lines(plan: Plan) -> list[Line]:
 
 
 def _describe_time_varying(plan: Plan) -> list[Line]:
-    """Describe the graph that changes, and whether it connects all ranks in time."""
+    """Describe the time-varying graph, with the rounds that it needs to connect all ranks and to mix their values."""
     spec = plan.config.time_varying
     if plan.changing is None or spec is None:
         return [Line("time_varying", None, "no: every link is active in every round")]
-    reach = coverage(plan.changing)
-    connected = f"warning: not within {reach.rounds} rounds, so information may never reach some ranks"
-    if reach.connected_after is not None:
-        connected = f"{plural(reach.connected_after, 'round')}: the links used until then connect all ranks"
-    mixed = "not computed above 200 ranks" if plan.changing.size > 200 else f"not reached in {reach.rounds} rounds"
-    if reach.rounds_to_1e6 is not None:
-        mixed = f"{reach.rounds_to_1e6} rounds reduce disagreement by a factor of 1e6"
+    link_coverage = coverage(plan.changing)
+    connection_text = f"warning: not within {link_coverage.rounds} rounds, so information may never reach some ranks"
+    if link_coverage.connected_after is not None:
+        connection_text = (
+            f"{plural(link_coverage.connected_after, 'round')}: the links used until then connect all ranks"
+        )
+    mixing_text = (
+        "not computed above 200 ranks" if plan.changing.size > 200 else f"not reached in {link_coverage.rounds} rounds"
+    )
+    if link_coverage.rounds_to_1e6 is not None:
+        mixing_text = f"{link_coverage.rounds_to_1e6} rounds reduce disagreement by a factor of 1e6"
     return [
         Line("time_varying", spec, str(spec["name"])),
-        Line("connected_after", reach.connected_after, connected),
-        Line("rounds_to_1e6", reach.rounds_to_1e6, mixed),
+        Line("connected_after", link_coverage.connected_after, connection_text),
+        Line("rounds_to_1e6", link_coverage.rounds_to_1e6, mixing_text),
     ]
 
 
-def _describe_imposed(imposed: Conditions) -> list[Line]:
-    """Return a line for each kind of condition."""
-    link = imposed.link
-    splits = imposed.splits
-    joined = [f"rank {rank} from round {round}" for rank, round in sorted(imposed.joins.items())]
-    factors = [f"rank {rank} {factor:g} times" for rank, factor in sorted(imposed.slow.items())]
+def _describe_imposed(conditions: Conditions) -> list[Line]:
+    """Return one line each for link faults, network splits, late joins, slow ranks and the minimum time of a round."""
+    link = conditions.link
+    splits = conditions.splits
+    join_texts = [f"rank {rank} from round {round}" for rank, round in sorted(conditions.joins.items())]
+    slowdown_texts = [f"rank {rank} {factor:g} times" for rank, factor in sorted(conditions.slow.items())]
     return [
         Line("link", {key: getattr(link, key) for key in Link.__slots__}, _link_text(link)),
         Line("splits", [_split_as_json(split) for split in splits], "\n".join(map(_split_text, splits)) or "none"),
-        Line("joins", dict(imposed.joins), ", ".join(joined) or "all ranks take part from round 0"),
-        Line("slow", dict(imposed.slow), ", ".join(factors) or "none"),
-        Line("pace", imposed.pace, f"a round takes at least {imposed.pace:g} s" if imposed.pace else "none"),
+        Line("joins", dict(conditions.joins), ", ".join(join_texts) or "all ranks take part from round 0"),
+        Line("slow", dict(conditions.slow), ", ".join(slowdown_texts) or "none"),
+        Line("pace", conditions.pace, f"a round takes at least {conditions.pace:g} s" if conditions.pace else "none"),
     ]
 
 
@@ -66,6 +70,7 @@ def _split_as_json(split: Split) -> dict[str, Any]:
 
 
 def _list_groups(split: Split) -> list[list[int]]:
+    """Return the ranks of each group into which a split divides the network."""
     groups: dict[int, list[int]] = {}
     for rank, number in sorted(split.group.items()):
         groups.setdefault(number, []).append(rank)

@@ -1,6 +1,6 @@
-"""Output of the commands: aligned tables, folded to the width of the terminal.
+"""The output of the commands, as aligned tables that are wrapped to the width of the terminal.
 
-In a pipe an entry is one line, for grep, unless the variable COLUMNS says how wide the lines may be.
+In a pipe each entry stays on one line, which suits grep, unless the environment variable COLUMNS sets a width.
 """
 
 from __future__ import annotations
@@ -34,11 +34,14 @@ __all__ = [
 
 
 NARROWEST = 24
-"""characters that the last column of a table needs beside the others"""
+"""The minimum number of characters that the last column of a table needs to stand beside the other columns."""
 
 
 class Line(NamedTuple):
-    """One line of output: ``value`` is for JSON, ``text`` for the table; a line without text is in the JSON only."""
+    """One entry of a report, with a ``value`` for JSON and a ``text`` for the table.
+
+    An entry without a text appears only in the JSON.
+    """
 
     key: str
     value: Any
@@ -46,39 +49,39 @@ class Line(NamedTuple):
 
 
 def say(text: str, warning: bool = False) -> None:
-    """Print a line to standard error, by one write: other ranks print too."""
+    """Print a line to standard error, in a single write so that the output of other ranks cannot split it."""
     print(f"dmtl: {'warning: ' if warning else ''}{text}\n", end="", file=sys.stderr, flush=True)
 
 
 def width() -> int:
-    """Return how wide lines may be, or 0 if there is no limit."""
+    """Return the maximum width of a line of output, or 0 if there is no limit."""
     return get_terminal_size((80, 0)).columns if sys.stdout.isatty() or os.environ.get("COLUMNS") else 0
 
 
 def print_table(title: str, rows: Sequence[Sequence[str]]) -> None:
-    """Print rows with the same number of cells under a title; the last cell may have several lines, and folds."""
+    """Print rows of equally many cells under a title. The last cell may have several lines, and is wrapped."""
     if title:
         click.secho(title, bold=True)
     if not rows:
         return
-    beginnings = align([["", *row[:-1]] for row in rows])
-    start = len(beginnings[0]) + 2
-    most = width()
-    if most and most - start < NARROWEST:  # The last cell then has lines of its own.
-        start = 6
-    for row, cells in zip(rows, beginnings, strict=True):
-        lines = [part for line in row[-1].splitlines() for part in fold(line, most and most - start)] or [""]
-        if len(cells) + 2 > start:
-            click.echo(cells.rstrip())
+    prefixes = align([["", *row[:-1]] for row in rows])
+    indent = len(prefixes[0]) + 2
+    max_width = width()
+    if max_width and max_width - indent < NARROWEST:  # The last cell then has lines of its own.
+        indent = 6
+    for row, prefix in zip(rows, prefixes, strict=True):
+        lines = [part for line in row[-1].splitlines() for part in fold(line, max_width and max_width - indent)] or [""]
+        if len(prefix) + 2 > indent:
+            click.echo(prefix.rstrip())
         else:
-            click.echo(f"{cells}  {lines.pop(0)}".rstrip())
+            click.echo(f"{prefix}  {lines.pop(0)}".rstrip())
         for line in lines:
-            click.echo(" " * start + line)
+            click.echo(" " * indent + line)
 
 
-def fold(text: str, most: int) -> list[str]:
-    """Return a text in lines of ``most`` characters, or in one line if that is 0. Words are never broken."""
-    return wrap(text, most, break_long_words=False, break_on_hyphens=False) if most else [text]
+def fold(text: str, max_width: int) -> list[str]:
+    """Wrap a text to lines of ``max_width`` characters, or keep it in one line if that is 0. Words stay whole."""
+    return wrap(text, max_width, break_long_words=False, break_on_hyphens=False) if max_width else [text]
 
 
 def print_sections(sections: Mapping[str, Sequence[Line]]) -> None:
@@ -90,7 +93,7 @@ def print_sections(sections: Mapping[str, Sequence[Line]]) -> None:
 
 
 def json_of(lines: Sequence[Line]) -> dict[str, Any]:
-    """Return lines as a JSON object."""
+    """Return a dictionary that maps the key of each line to its value."""
     return {line.key: line.value for line in lines}
 
 
@@ -100,24 +103,24 @@ def print_json(value: Any) -> None:
 
 
 def format_ranks(ranks: Sequence[int], most: int = 8) -> str:
-    """Return ascending ranks as ``0-3, 5, 9``, shortened to ``most`` such parts."""
-    parts: list[list[int]] = []
+    """Format ascending ranks as ``0-3, 5, 9``, with at most ``most`` runs of consecutive ranks."""
+    runs: list[list[int]] = []
     for rank in ranks:
-        if parts and parts[-1][-1] == rank - 1:
-            parts[-1].append(rank)
+        if runs and runs[-1][-1] == rank - 1:
+            runs[-1].append(rank)
         else:
-            parts.append([rank])
-    shown = [f"{part[0]}-{part[-1]}" if len(part) > 2 else ", ".join(map(str, part)) for part in parts[:most]]
-    return ", ".join(shown) + (" ..." if len(parts) > most else "")
+            runs.append([rank])
+    texts = [f"{run[0]}-{run[-1]}" if len(run) > 2 else ", ".join(map(str, run)) for run in runs[:most]]
+    return ", ".join(texts) + (" ..." if len(runs) > most else "")
 
 
 def plural(number: int, noun: str) -> str:
-    """Return a number with its noun, in the plural unless it is 1."""
+    """Return a number followed by its noun, which is in the plural unless the number is 1."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
 def format_bytes(count: float) -> str:
-    """Return a number of bytes in decimal units."""
+    """Format a number of bytes in decimal units, such as kB or MB."""
     for unit in ("bytes", "kB", "MB", "GB"):
         if count < 999.5:
             return f"{count:.0f} bytes" if unit == "bytes" else f"{count:.3g} {unit}"
@@ -125,6 +128,6 @@ def format_bytes(count: float) -> str:
     return f"{count:.3g} TB" if count < 999.5 else f"{count:.0f} TB"
 
 
-def format_range(least: str, most: str) -> str:
-    """Return a range, or one value if both ends are equal."""
-    return least if least == most else f"{least} .. {most}"
+def format_range(low: str, high: str) -> str:
+    """Format a range as ``1 .. 5``, or as one value if both ends are equal."""
+    return low if low == high else f"{low} .. {high}"

@@ -1,4 +1,4 @@
-"""Traffic, memory and start-up of each rank, measured on its node before the run."""
+"""The traffic, memory and start-up time of each rank, measured on its node object before the run."""
 
 from __future__ import annotations
 
@@ -28,32 +28,33 @@ __all__ = [
 ]
 
 WITH_MPI = 1.3
-"""processor time of a rank's start with MPI over that without"""
+"""The ratio of the processor time that a rank needs to start with MPI to the time without MPI."""
 
 
 class Share(NamedTuple):
-    """Data, messages and memory of one rank; sizes in bytes."""
+    """The sizes of the data, messages and memory of one rank. Memory and traffic are in bytes."""
 
     rows: int
     training: int
     parameters: int
     message: tuple[int, int]
-    """(f, d)"""
+    """The shape (f, d) of a message."""
     message_bytes: int
-    """of one message"""
+    """The size of one message."""
     sent: int
-    """to all neighbours in one round; on a time-varying graph the mean of the first 200"""
+    """The bytes sent to all neighbours in one round. On a time-varying graph, this is the mean of the first 200 rounds.
+    """
     mailbox: int
     state: int | None
-    """None where it was not measured"""
+    """The size of the node's state, or None if it was not measured."""
     data: int
-    """the local rows, without the data set that they come from"""
+    """The size of the local rows, without the data set that they come from."""
 
 
 def measure_all(plan: Plan) -> list[Share]:
-    """Return the costs of all ranks, with the states of those few whose rows or neighbours are the fewest or most.
+    """Return the costs of all ranks. The state is measured only at those with the fewest or most rows or neighbours.
 
-    A state exists only once a node has started, for which many methods fit the rank's own rows.
+    A state exists only once a node has started, which is slow because many methods then fit the rank's own rows.
     """
     ranks = range(plan.topology.size)
     shares = [measure(plan, rank, with_state=False) for rank in ranks]
@@ -67,7 +68,7 @@ def measure_all(plan: Plan) -> list[Share]:
 
 
 def measure(plan: Plan, rank: int, with_state: bool = True) -> Share:
-    """Make the node of a rank and return its costs."""
+    """Build the node of a rank and return its costs. Measuring the state, if ``with_state``, starts the node."""
     node = plan.node(rank)
     data = plan.dataset(rank)
     state_bytes = None
@@ -89,7 +90,7 @@ def measure(plan: Plan, rank: int, with_state: bool = True) -> Share:
 
 
 def share_lines(shares: Sequence[Share]) -> list[Line]:
-    """Return the fewest and most rows and parameters of a rank."""
+    """Return lines with the minimum and maximum over the ranks of their rows, training rows and parameters."""
     counts = {
         "data_rows_per_rank": [share.rows for share in shares],
         "training_rows_per_rank": [share.training for share in shares],
@@ -118,51 +119,60 @@ def traffic_lines(plan: Plan, shares: Sequence[Share]) -> list[Line]:
 
 
 def host_lines(plan: Plan, shares: Sequence[Share], hosts: int) -> list[Line]:
-    """Return what travels between machines that have equally many ranks, in their order or with ``--place``."""
+    """Return lines with the bytes per round that travel between ``hosts`` machines with equally many ranks.
+
+    The first line assumes that ranks are assigned to machines in order, and the second that ``--place`` assigns them.
+    """
     links = plan.topology.mixing.links
     if hosts > links.size:
         raise ConfigError(f"--hosts is {hosts}, and there are {links.size} ranks. Each host has at least one.")
     lines = []
-    for key, near in (("between_hosts_and_round", False), ("the_same_with_--place", True)):
-        host = divided([1.0] * plan.topology.size, links, hosts, near)
-        crossing = int((host[links.source] != host[links.target]).sum()) * shares[0].message_bytes
+    for key, groups_neighbours in (("between_hosts_and_round", False), ("the_same_with_--place", True)):
+        host_of_rank = divided([1.0] * plan.topology.size, links, hosts, groups_neighbours)
+        crossing_bytes = int((host_of_rank[links.source] != host_of_rank[links.target]).sum()) * shares[0].message_bytes
         lines.append(
-            Line(key, crossing, f"at most {format_bytes(crossing)}" if plan.changing else format_bytes(crossing))
+            Line(
+                key,
+                crossing_bytes,
+                f"at most {format_bytes(crossing_bytes)}" if plan.changing else format_bytes(crossing_bytes),
+            )
         )
     return lines
 
 
 def memory_lines(pool: Pool, shares: Sequence[Share]) -> list[Line]:
-    """Return the section of ``dmtl check`` about memory; every rank reads the whole data set and takes its rows."""
+    """Return the section of ``dmtl check`` about memory. Every rank reads the whole data set and takes its rows."""
     pool_bytes = _count_bytes(pool)
-    measured = [(share, share.state) for share in shares if share.state is not None]
+    state_sizes = [(share, share.state) for share in shares if share.state is not None]
     return [
         _size_line("mailbox", [share.mailbox for share in shares]),
-        _size_line("state", [state for _, state in measured]),
+        _size_line("state", [state for _, state in state_sizes]),
         _size_line("local_data", [share.data for share in shares]),
         Line("whole_data_set", pool_bytes, format_bytes(pool_bytes)),
-        _size_line("total", [share.mailbox + state + share.data + pool_bytes for share, state in measured]),
+        _size_line("total", [share.mailbox + state + share.data + pool_bytes for share, state in state_sizes]),
     ]
 
 
-def start_lines(loading: float, planning: float, ranks: int, cores: int) -> list[Line]:
-    """Return the section of ``dmtl check`` about the time until round 0, from processor seconds of this process.
+def start_lines(import_seconds: float, plan_seconds: float, ranks: int, cores: int) -> list[Line]:
+    """Return the section of ``dmtl check`` about the time until round 0.
 
-    ``ranks`` and ``cores`` are those of a host.
+    ``import_seconds`` and ``plan_seconds`` are the processor times that this process took for its imports and for the
+    plan. ``ranks`` and ``cores`` are the numbers on one host.
     """
-    rank_seconds = WITH_MPI * loading + planning
+    rank_seconds = WITH_MPI * import_seconds + plan_seconds
     host_seconds = rank_seconds * max(1.0, ranks / cores)
-    of_planning = f"{planning:.2f} s of them for data and graph"
+    planning_text = f"{plan_seconds:.2f} s of them for data and graph"
     load = f"{plural(ranks, 'rank')} on {plural(cores, 'core')}"
     if ranks > cores:
         load += "; with fewer processes each has several tasks, and they start sooner"
     return [
-        Line("of_a_rank", rank_seconds, f"{rank_seconds:.2f} s of processor time, {of_planning}"),
+        Line("of_a_rank", rank_seconds, f"{rank_seconds:.2f} s of processor time, {planning_text}"),
         Line("until_round_0", host_seconds, f"{host_seconds:.1f} s with {load}"),
     ]
 
 
 def _size_line(key: str, values: Sequence[int]) -> Line:
+    """Return a line with the smallest and the largest of some sizes in bytes."""
     return Line(key, [min(values), max(values)], format_range(format_bytes(min(values)), format_bytes(max(values))))
 
 

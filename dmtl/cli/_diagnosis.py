@@ -37,22 +37,22 @@ class Check(NamedTuple):
 
     name: str
     status: str
-    """ok, warning or problem"""
+    """One of "ok", "warning" and "problem"."""
     value: Any
-    """for the JSON"""
+    """The finding as a value for the JSON output."""
     text: str
-    """what was found"""
+    """The finding in words."""
     advice: str = ""
-    """what to do about it, one sentence"""
+    """One sentence of advice, or an empty string."""
 
 
 class Loaded(NamedTuple):
     """The result of loading MPI."""
 
     library: str
-    """its version text; empty if it could not be loaded"""
+    """The version text of the MPI library, or an empty string if it could not be loaded."""
     size: int
-    """ranks in its world; 0 if it could not be loaded"""
+    """The number of ranks in ``MPI.COMM_WORLD``, or 0 if the library could not be loaded."""
     error: str = ""
 
 
@@ -60,12 +60,12 @@ class Implementation(NamedTuple):
     """An MPI implementation and its version."""
 
     name: str
-    """empty if unknown"""
+    """The name, such as "Open MPI", or an empty string if it is unknown."""
     version: str
 
     @property
     def major(self) -> int:
-        """First number of the version, 0 if there is none."""
+        """The major version number, or 0 if there is none."""
         match = re.match(r"\d+", self.version)
         return int(match[0]) if match else 0
 
@@ -83,7 +83,7 @@ _PATTERNS = (
 )
 
 _MPICH_ABI = {"MPICH", "Intel MPI", "MVAPICH"}
-"""implementations whose launchers and libraries mostly work with each other"""
+"""The implementations whose launchers and libraries mostly work with each other."""
 
 _LOCAL = (
     "OMPI_COMM_WORLD_LOCAL_SIZE",
@@ -107,7 +107,11 @@ def implementation(text: str) -> Implementation:
 
 
 def compatibility(library: Implementation, launcher: Implementation) -> str:
-    """Return 'same', 'version' (differs), 'related', 'other', or 'unknown' if one of them is."""
+    """Return a word for how well the MPI of a launcher matches that of a library.
+
+    The word is 'same', 'version' if only the major versions differ, 'related' if both have the ABI of MPICH, 'other' if
+    they are unrelated, or 'unknown' if either was not recognised.
+    """
     if not library.name or not launcher.name:
         return "unknown"
     if library.name == launcher.name:
@@ -116,7 +120,7 @@ def compatibility(library: Implementation, launcher: Implementation) -> str:
 
 
 def local_ranks(environment: Mapping[str, str]) -> int:
-    """Return the number of ranks on this machine, 1 if unknown; under Slurm the largest number on any machine."""
+    """Return the number of ranks on this machine, or 1 if unknown. Under Slurm it is the maximum over all machines."""
     for key in _LOCAL:
         counts = [int(count) for count in re.findall(r"(?<![x\d])\d+", environment.get(key, ""))]
         if counts:
@@ -125,94 +129,107 @@ def local_ranks(environment: Mapping[str, str]) -> int:
 
 
 def versions_check(versions: Mapping[str, str]) -> Check:
-    """Check that the required packages are installed; ``versions`` are empty for missing ones."""
+    """Check that the required packages are installed. In ``versions`` a missing package has an empty string."""
     text = ", ".join(f"{name} {version or 'missing'}" for name, version in versions.items())
-    missing = [name for name, version in versions.items() if not version]
-    if missing:
-        return Check("versions", "problem", dict(versions), text, f"Install it: pip install {' '.join(missing)}.")
+    missing_packages = [name for name, version in versions.items() if not version]
+    if missing_packages:
+        return Check(
+            "versions", "problem", dict(versions), text, f"Install it: pip install {' '.join(missing_packages)}."
+        )
     return Check("versions", "ok", dict(versions), text)
 
 
-def launcher_check(launched: Launch) -> Check:
-    """Name the launcher that started this process."""
-    if not launched.name:
-        return Check("launcher", "ok", launched._asdict(), "none: this process was started without one")
-    text = f"{launched.name} started {plural(launched.size, 'rank')}"
-    return Check("launcher", "ok", launched._asdict(), text)
+def launcher_check(launch: Launch) -> Check:
+    """Return a check that names the launcher of this process. Its status is always "ok"."""
+    if not launch.name:
+        return Check("launcher", "ok", launch._asdict(), "none: this process was started without one")
+    text = f"{launch.name} started {plural(launch.size, 'rank')}"
+    return Check("launcher", "ok", launch._asdict(), text)
 
 
-def library_check(launched: Launch, loaded: Loaded) -> Check:
+def library_check(launch: Launch, load_result: Loaded) -> Check:
     """Check that MPI can be loaded and sees the ranks that were started."""
-    if not loaded.library:
+    if not load_result.library:
         advice = "Install one with pip install 'dmtl[mpi]', load your cluster's MPI module, or use the simulator."
-        return Check("MPI library", "problem", loaded._asdict(), f"cannot be loaded: {loaded.error}", advice)
-    name = str(implementation(loaded.library)).strip() or loaded.library.split(",")[0].strip()
-    if launched.size > 1 and loaded.size == 1:
-        text, _, rest = mismatch(launched, loaded.library).partition(". ")
+        return Check("MPI library", "problem", load_result._asdict(), f"cannot be loaded: {load_result.error}", advice)
+    name = str(implementation(load_result.library)).strip() or load_result.library.split(",")[0].strip()
+    if launch.size > 1 and load_result.size == 1:
+        text, _, rest = mismatch(launch, load_result.library).partition(". ")
         advice = rest.partition(";")[0].rstrip(".") + "."  # The remainder refers to this command.
-        if launched.name == "Slurm":
+        if launch.name == "Slurm":
             advice = "Start with srun --mpi=pmix or --mpi=pmi2; srun --mpi=list shows what your Slurm has."
-        return Check("MPI library", "problem", loaded._asdict(), text, advice)
-    if loaded.size != launched.size and launched.name:
-        text = f"{name} sees {plural(loaded.size, 'rank')} and {launched.name} started {launched.size}"
-        return Check("MPI library", "warning", loaded._asdict(), text, "Start with that library's own mpirun.")
-    text = f"{name}, world of {plural(loaded.size, 'rank')}"
-    return Check("MPI library", "ok", loaded._asdict(), text)
+        return Check("MPI library", "problem", load_result._asdict(), text, advice)
+    if load_result.size != launch.size and launch.name:
+        text = f"{name} sees {plural(load_result.size, 'rank')} and {launch.name} started {launch.size}"
+        return Check("MPI library", "warning", load_result._asdict(), text, "Start with that library's own mpirun.")
+    text = f"{name}, world of {plural(load_result.size, 'rank')}"
+    return Check("MPI library", "ok", load_result._asdict(), text)
 
 
 def mpirun_check(library: str, path: str, version: str, srun: str, works: bool = False) -> Check:
-    """Check that the mpirun at ``path`` fits the loaded library; ``works``: this process is in a working MPI job."""
+    """Check that the mpirun at ``path`` matches the loaded library.
+
+    ``library`` and ``version`` are the version texts of the library and of mpirun, and ``srun`` is the path of srun.
+    ``works`` says whether this process is part of a working MPI job.
+    """
     if not path:
         if srun:
             return Check("mpirun", "ok", srun, f"none on PATH; srun is {srun}")
         return Check("mpirun", "ok" if works else "warning", None, "none on PATH", "" if works else _NO_MPIRUN)
-    loaded = implementation(library)
-    launcher = implementation(version)
+    library_mpi = implementation(library)
+    launcher_mpi = implementation(version)
     first_line = version.strip().partition("\n")[0] or "unknown version"
-    text = f"{path}, {launcher if launcher.name else first_line}"
-    fit = compatibility(loaded, launcher)
-    if fit == "same" or not library:
+    text = f"{path}, {launcher_mpi if launcher_mpi.name else first_line}"
+    relation = compatibility(library_mpi, launcher_mpi)
+    if relation == "same" or not library:
         return Check("mpirun", "ok", path, text)
-    if fit == "other":
-        advice = f"Put the mpirun of {loaded.name} first on PATH, or every process will be rank 0 of 1."
-        return Check("mpirun", "warning" if works else "problem", path, f"{text}, but the library is {loaded}", advice)
-    if fit == "unknown":
+    if relation == "other":
+        advice = f"Put the mpirun of {library_mpi.name} first on PATH, or every process will be rank 0 of 1."
+        return Check(
+            "mpirun", "warning" if works else "problem", path, f"{text}, but the library is {library_mpi}", advice
+        )
+    if relation == "unknown":
         advice = "If every process is rank 0 of 1, start with the library's own mpirun."
         return Check("mpirun", "warning", path, f"{text}; unknown whether it fits the library", advice)
-    advice = f"It may work; if not, put the mpirun of {loaded} first on PATH."
-    return Check("mpirun", "warning", path, f"{text}, but the library is {loaded}", advice)
+    advice = f"It may work; if not, put the mpirun of {library_mpi} first on PATH."
+    return Check("mpirun", "warning", path, f"{text}, but the library is {library_mpi}", advice)
 
 
 def fault_check(library: str, info: str) -> Check:
-    """Check whether a run can continue after a rank has died; ``info`` is the output of ``ompi_info``, or empty."""
-    loaded = implementation(library)
+    """Check whether a run can continue after a rank has died.
+
+    ``library`` is the version text of the MPI library, and ``info`` is the output of ``ompi_info``, or empty.
+    """
+    library_mpi = implementation(library)
     name = "fault tolerance"
     match = re.search(r"^\s*(?:FT MPI|Fault Tolerance) support:\s*(\w+)", info, re.MULTILINE)
-    built = match is None or match[1] == "yes"
-    if loaded.name == "Open MPI" and loaded.major >= 5 and built:
+    has_ulfm = match is None or match[1] == "yes"
+    if library_mpi.name == "Open MPI" and library_mpi.major >= 5 and has_ulfm:
         return Check(name, "ok", True, "available with mpirun --with-ft ulfm")
-    if loaded.name == "Open MPI" and loaded.major >= 5:
+    if library_mpi.name == "Open MPI" and library_mpi.major >= 5:
         advice = "Install an Open MPI built with --with-ft=ulfm. Without it, a dead rank ends the job."
-        return Check(name, "warning", False, f"this {loaded} was built without ULFM", advice)
-    text = f"not with {loaded}" if loaded.name else "unknown without an MPI library"
+        return Check(name, "warning", False, f"this {library_mpi} was built without ULFM", advice)
+    text = f"not with {library_mpi}" if library_mpi.name else "unknown without an MPI library"
     return Check(name, "warning", False, text, "Use Open MPI 5. Without it, a dead rank ends the job.")
 
 
 def gpu_check(info: str) -> Check:
-    """Say whether MPI takes buffers on a GPU; ``info`` is the output of ``ompi_info --all``, or empty.
+    """Check whether MPI accepts buffers on a GPU. ``info`` is the output of ``ompi_info --all``, or empty.
 
-    Nothing depends on it: a screen compares models in host memory, so each passes through there once anyway.
+    The answer is only for information. A screen compares models in host memory, so each is copied there once anyway.
     """
     match = re.search(r'opal_cuda_support" \(current value: "(\w+)"', info)
-    direct = match[1] == "true" if match else None
-    text = {True: "MPI takes them", False: "MPI does not take them", None: "unknown whether MPI takes them"}[direct]
-    return Check("GPU buffers", "ok", direct, f"{text}; dmtl sends from pinned host memory")
+    is_cuda_aware = match[1] == "true" if match else None
+    text = {True: "MPI takes them", False: "MPI does not take them", None: "unknown whether MPI takes them"}[
+        is_cuda_aware
+    ]
+    return Check("GPU buffers", "ok", is_cuda_aware, f"{text}; dmtl sends from pinned host memory")
 
 
 def threads_check(environment: Mapping[str, str], ranks: int, cores: int) -> Check:
     """Check that the BLAS threads of all ranks fit on the cores of this machine."""
-    given = next((environment[key] for key in _THREADS if environment.get(key)), "")
-    match = re.match(r"\d+", given)
+    thread_setting = next((environment[key] for key in _THREADS if environment.get(key)), "")
+    match = re.match(r"\d+", thread_setting)
     if not match:
         advice = "Set OMP_NUM_THREADS=1, as the command dmtl does."
         return Check("threads", "warning", None, "number of BLAS threads not set: each rank uses all cores", advice)
@@ -233,9 +250,9 @@ def cores_check(ranks: int, cores: int) -> Check:
     return Check("cores", "ok", cores, text)
 
 
-def root_check(root: bool, mpirun: str, environment: Mapping[str, str]) -> Check:
-    """Check that mpirun accepts this user; ``mpirun`` is its version text."""
-    if not root:
+def root_check(is_root: bool, mpirun: str, environment: Mapping[str, str]) -> Check:
+    """Check that mpirun accepts this user, who may be root. ``mpirun`` is the version text of that program."""
+    if not is_root:
         return Check("user", "ok", False, "an ordinary user")
     keys = ("OMPI_ALLOW_RUN_AS_ROOT", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM")
     if implementation(mpirun).name != "Open MPI" or all(environment.get(key) == "1" for key in keys):

@@ -1,4 +1,4 @@
-"""The section of ``dmtl check`` that shows a site what it would tell the others before round 0."""
+"""The section of ``dmtl check`` that shows which information a site would disclose to the others before round 0."""
 
 from __future__ import annotations
 
@@ -30,23 +30,24 @@ _MOST_SITES = 12
 
 
 def read_site(config: Config) -> Pool | None:
-    """Return the rows of a file that is one site's own, with the minimum count that a run would apply; else None.
+    """Return the rows of the data file if it belongs to a single site, or else None.
 
-    It is one if its task column has a single name, if its path has {host}, or if it has no tasks and min_count is set.
+    A file belongs to a single site if its task column has only one name, if its path contains {host}, or if it has no
+    tasks and min_count is set. The result has the minimum count that a run would apply.
     """
     try:
         data = make("data", config.data)
         if type(data) is not File or not data.place(0).is_file() or "{rank}" in data.path:
             return None
         pool = data.load(1, config.seed)
-    except ConfigError:  # The plan reports it.
+    except ConfigError:  # Planning the run reports this error.
         return None
-    is_own = pool.task_count == 1 and (pool.labels or data.min_count or "{host}" in data.path)
-    return replace(pool, min_count=data.min_count or MIN_COUNT) if is_own else None
+    is_single_site = pool.task_count == 1 and (pool.labels or data.min_count or "{host}" in data.path)
+    return replace(pool, min_count=data.min_count or MIN_COUNT) if is_single_site else None
 
 
 def site_lines(pool: Pool, config: Config) -> list[Line]:
-    """Report on the one site whose rows these are."""
+    """Return the lines about the disclosures of a single site, whose rows are in ``pool``."""
     label = pool.labels[0] if pool.labels else "this site"
     rows = np.arange(len(pool.y))
     parts = division(pool, rows, config.test, config.held_out, config.seed, 0)
@@ -54,7 +55,7 @@ def site_lines(pool: Pool, config: Config) -> list[Line]:
 
 
 def run_lines(plan: Plan) -> list[Line]:
-    """Report on the first sites of a run; nothing if its tasks keep nothing from each other."""
+    """Return the lines about the disclosures of a run's first sites, or none if its tasks withhold nothing."""
     if plan.pool.min_count == 1 or not plan.several_tasks:
         return []
     get_parts = datasets_of(plan).parts
@@ -63,38 +64,49 @@ def run_lines(plan: Plan) -> list[Line]:
 
 
 def _common_lines(pool: Pool) -> list[Line]:
+    """Return the lines that apply to every site, with the minimum count and the facts that are always sent."""
     schema = pool.schema
     columns = [*schema.columns, *schema.targets, *filter(None, (schema.row_weights, schema.exposure))] if schema else []
-    always = (
+    constant_facts = (
         "the names of its task, file and columns; how many rows it has, and how many cells are numbers, texts, gaps"
     )
     return [
         Line("min_count", pool.min_count, f"{pool.min_count} rows for a text or a statistic"),
-        Line("always", always, always),
+        Line("always", constant_facts, constant_facts),
         Line("columns", columns, list_names(columns, 30)),
     ]
 
 
 def _site_line(pool: Pool, sites: dict[str, tuple[NDArray[np.int64], NDArray[np.int64]]]) -> Line:
-    """Report on some sites, each with its rows and their parts."""
+    """Return the entry that lists the statistics and texts which each site discloses.
+
+    ``sites`` maps the label of a site to the indices of its rows and to the part of each row, such as training or test.
+    """
     gate = Gate(pool.min_count)
     values = {}
     lines = []
     for label, (rows, parts) in sites.items():
-        training = rows[is_training(parts)]
-        count = len(training) if pool.weights is None else int(np.count_nonzero(pool.weights[training]))
+        training_rows = rows[is_training(parts)]
+        count = len(training_rows) if pool.weights is None else int(np.count_nonzero(pool.weights[training_rows]))
         lines.append(f"{visible(label)}: {len(rows)} rows, {count} for training; {_describe_statistics(gate, count)}")
         texts = {}
         for column, counts in _count_texts(pool, rows).items():
-            named = gate.select_frequent([*counts], [*counts.values()])
-            texts[column] = {"named": named, "withheld": len(counts) - len(named)}
-            withheld = f"; withholds {len(counts) - len(named)} that are rare" if len(counts) > len(named) else ""
-            lines.append(f"{visible(label)}, column {column!r}: names {list_names(named) or 'no value'}{withheld}")
+            disclosed_texts = gate.select_frequent([*counts], [*counts.values()])
+            texts[column] = {"named": disclosed_texts, "withheld": len(counts) - len(disclosed_texts)}
+            withheld_clause = (
+                f"; withholds {len(counts) - len(disclosed_texts)} that are rare"
+                if len(counts) > len(disclosed_texts)
+                else ""
+            )
+            lines.append(
+                f"{visible(label)}, column {column!r}: names {list_names(disclosed_texts) or 'no value'}{withheld_clause}"
+            )
         values[label] = {"rows": len(rows), "training_rows": count, "statistics": gate.allows(count), "texts": texts}
     return Line("sites", values, "\n".join(lines))
 
 
 def _describe_statistics(gate: Gate, rows: int) -> str:
+    """Return a clause about the statistics that a site with this number of training ``rows`` sends."""
     if not gate.allows(rows):
         return "too few for means, variances or a summary"
     limit = f" for up to {rows // ROWS_PER_PARAMETER} parameters" if gate.active else ""
@@ -102,23 +114,23 @@ def _describe_statistics(gate: Gate, rows: int) -> str:
 
 
 def _count_texts(pool: Pool, rows: NDArray[np.int64]) -> dict[str, dict[str, int]]:
-    """Return how many of these rows have each category, value label and class that occurs among them."""
+    """Return, for each column, the number of ``rows`` with each category, value label or class that occurs."""
     if pool.schema is None:
         return {}
-    shares, known = known_means(pool.x[rows])
-    ones = dict(zip(pool.features, np.rint(shares * known).astype(np.int64).tolist(), strict=False))
+    means, observed_counts = known_means(pool.x[rows])
+    feature_sums = dict(zip(pool.features, np.rint(means * observed_counts).astype(np.int64).tolist(), strict=False))
     counts = {}
     for column, texts in pool.schema.categories.items():
-        # A formula has no feature for a reference level, which has the other rows.
-        others = len(rows) - sum(ones.get(f"{column}={text}", 0) for text in texts)
-        counts[column] = {text: ones.get(f"{column}={text}", others) for text in texts}
-    for column, book in pool.schema.codebooks.items():
-        if book.labels and column not in counts and column in (*pool.features, *pool.schema.targets):
+        # A formula has no feature for the reference level, to which all remaining rows belong.
+        reference_count = len(rows) - sum(feature_sums.get(f"{column}={text}", 0) for text in texts)
+        counts[column] = {text: feature_sums.get(f"{column}={text}", reference_count) for text in texts}
+    for column, codebook in pool.schema.codebooks.items():
+        if codebook.labels and column not in counts and column in (*pool.features, *pool.schema.targets):
             is_feature = column in pool.features
             cells = dense(pool.x[rows][:, [pool.features.index(column)]], "a count") if is_feature else pool.y[rows]
-            uses = Counter(map(spell_cell, cells.ravel().tolist()))
-            counts[column] = {name: uses[code] for code, name in book.name_codes(book.labels).items()}
+            code_counts = Counter(map(spell_cell, cells.ravel().tolist()))
+            counts[column] = {name: code_counts[code] for code, name in codebook.name_codes(codebook.labels).items()}
     if pool.classes:
-        classes = np.bincount(pool.y[rows].astype(np.int64), minlength=pool.classes).tolist()
-        counts["+".join(pool.schema.targets)] = dict(zip(pool.kinds, classes, strict=True))
+        class_counts = np.bincount(pool.y[rows].astype(np.int64), minlength=pool.classes).tolist()
+        counts["+".join(pool.schema.targets)] = dict(zip(pool.kinds, class_counts, strict=True))
     return {column: {text: count for text, count in texts.items() if count} for column, texts in counts.items()}

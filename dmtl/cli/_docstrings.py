@@ -1,4 +1,4 @@
-"""Reads the manual page of a component from its source: the docstring, the settings, and the string after each setting.
+"""Reads the manual page of a component from its docstring, its settings, and the string after each setting.
 
 Python drops those strings, so they are read from the syntax tree. That works even for a component whose module cannot
 be imported because a package is missing.
@@ -27,7 +27,7 @@ Definition: TypeAlias = ast.ClassDef | ast.FunctionDef
 
 
 WRITTEN = 112
-"""characters of a line of a docstring after which its author has broken it"""
+"""The width, in characters, at which the lines of docstrings are wrapped in the source."""
 
 
 class Setting(NamedTuple):
@@ -37,28 +37,28 @@ class Setting(NamedTuple):
     type: str
     required: bool
     default: Any
-    """None if it is required"""
+    """The default value, or None if the setting is required."""
     doc: str
 
     @property
     def values(self) -> str:
-        """Its type, or the names from which it is one."""
-        kind = self.type.replace("dmtl.algorithms.penalties.penalty.", "")
-        options = re.fullmatch(r"Literal\[(.*)\]", kind)
-        return options[1].replace("'", "").replace(", ", " | ") if options else kind
+        """The name of the setting's type, or its allowed values if the type is a ``Literal``."""
+        type_name = self.type.replace("dmtl.algorithms.penalties.penalty.", "")
+        options = re.fullmatch(r"Literal\[(.*)\]", type_name)
+        return options[1].replace("'", "").replace(", ", " | ") if options else type_name
 
 
 class Page(NamedTuple):
-    """What the source of a component says about it."""
+    """The manual page of a component, as read from its source."""
 
     kind: str
     name: str
     doc: str
     settings: tuple[Setting, ...]
     component: Any
-    """the class or function; None if it cannot be imported"""
+    """The class or function, or None if it cannot be imported."""
     error: str
-    """why it cannot be imported"""
+    """The message of the import error, or an empty string."""
 
     @property
     def summary(self) -> str:
@@ -66,28 +66,30 @@ class Page(NamedTuple):
         return (self.doc or self.error).partition("\n")[0]
 
 
-def rewrap(text: str, most: int) -> str:
-    """Return a docstring in lines of at most ``most`` characters, or as it was written if that is 0.
+def rewrap(text: str, max_width: int) -> str:
+    """Wrap a docstring to lines of at most ``max_width`` characters, or return it unchanged if that is 0.
 
-    A sentence that ended a line although the next word would have fitted still does: it ends a paragraph.
+    If a sentence ends a line although the next word would have fitted, it ends a paragraph, and the break is kept.
     """
-    if not most:
+    if not max_width:
         return text
     paragraphs: list[str] = []
-    before = ""
+    previous_line = ""
     for line in text.splitlines():
-        is_set_off = line.startswith(" ") or re.match(r"\S+ {2,}(?=\S)", line)
-        had_room = len(before) + 1 + len(line.split(" ")[0]) <= WRITTEN
-        has_ended = before.endswith((".", ":", ";", ".)")) and (had_room or re.match(r"[A-Z][^.:]{2,60}: ", line))
-        if before and line and not (is_set_off or has_ended):
+        is_preformatted = line.startswith(" ") or re.match(r"\S+ {2,}(?=\S)", line)
+        had_room = len(previous_line) + 1 + len(line.split(" ")[0]) <= WRITTEN
+        has_paragraph_ended = previous_line.endswith((".", ":", ";", ".)")) and (
+            had_room or re.match(r"[A-Z][^.:]{2,60}: ", line)
+        )
+        if previous_line and line and not (is_preformatted or has_paragraph_ended):
             paragraphs[-1] += f" {line}"
         else:
             paragraphs.append(line)
-        before = line
+        previous_line = line
     lines = []
     for line in paragraphs:
         indent = " " * (2 + len(line) - len(line.lstrip())) if line[:1] == " " or re.match(r"\S+ {2,}", line) else ""
-        lines += wrap(line, most, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False) or [""]
+        lines += wrap(line, max_width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False) or [""]
     return "\n".join(lines)
 
 
@@ -101,7 +103,7 @@ _OTHER_WORDS = {
 
 
 def kind_of(text: str) -> str:
-    """Return the kind of components that a singular or plural names; raise ConfigError if there is none."""
+    """Return the kind of component that a word names, in the singular or plural, or raise ConfigError."""
     for kind, words in _OTHER_WORDS.items():
         if text in words or text.removesuffix("s") in words:
             return kind
@@ -113,11 +115,11 @@ def kind_of(text: str) -> str:
 
 def read(kind: str, name: str) -> Page:
     """Return the page of one component; raise ConfigError for an unknown kind or name."""
-    location = where(kind, name)
+    import_path = where(kind, name)
     try:
         component = find(kind, name)
     except Exception as error:  # A third-party module may raise anything at import.
-        source = _source_of_module(location)
+        source = _source_of_module(import_path)
         doc = (ast.get_docstring(source) if source else None) or ""
         return Page(kind, name, doc, tuple(_settings_in(source)), None, str(error))
     doc = inspect.getdoc(component) or ""
@@ -130,12 +132,12 @@ def _settings_of(kind: str, name: str, component: Any) -> Iterator[Setting]:
     docs = {setting.name: setting.doc for setting in _settings_in(_source_of(component))}
     for field in dataclasses.fields(component) if hints else ():
         default = field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
-        required = default is dataclasses.MISSING
-        if required:
+        is_required = default is dataclasses.MISSING
+        if is_required:
             default = None
         if dataclasses.is_dataclass(default) and not isinstance(default, type):
             default = describe(NESTED_KINDS[hints[field.name]], default)["name"]
-        yield Setting(field.name, _type_name(hints[field.name]), required, default, docs.get(field.name, ""))
+        yield Setting(field.name, _type_name(hints[field.name]), is_required, default, docs.get(field.name, ""))
 
 
 def _type_name(hint: Any) -> str:
@@ -143,20 +145,21 @@ def _type_name(hint: Any) -> str:
 
 
 def _settings_in(definition: Definition | None) -> Iterator[Setting]:
-    """Yield the settings in the source of a class."""
+    """Yield the settings that the syntax tree of a class declares, or nothing for any other definition."""
     if not isinstance(definition, ast.ClassDef):
         return
     body = definition.body
-    for statement, after in zip(body, [*body[1:], None], strict=True):
+    for statement, next_statement in zip(body, [*body[1:], None], strict=True):
         if not isinstance(statement, ast.AnnAssign) or not isinstance(statement.target, ast.Name):
             continue
         hint = ast.unparse(statement.annotation)
         if "ClassVar" not in hint:
             default = _literal(statement.value) if statement.value else None
-            yield Setting(statement.target.id, hint, statement.value is None, default, _string(after))
+            yield Setting(statement.target.id, hint, statement.value is None, default, _string(next_statement))
 
 
 def _literal(value: ast.expr) -> Any:
+    """Return the value of a literal, or the source text of any other expression."""
     try:
         return ast.literal_eval(value)
     except ValueError:
@@ -164,7 +167,7 @@ def _literal(value: ast.expr) -> Any:
 
 
 def _string(statement: ast.stmt | None) -> str:
-    """Return the text of a string that is a statement; empty for any other statement."""
+    """Return the text of a statement that is only a string literal, or an empty string for any other statement."""
     if isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Constant):
         text = statement.value.value
         return inspect.cleandoc(text) if isinstance(text, str) else ""
@@ -173,21 +176,22 @@ def _string(statement: ast.stmt | None) -> str:
 
 @cache
 def _read_source(component: Any) -> str:
-    """Return the source of a component. To find a class, Python searches the syntax tree of its whole module."""
+    """Return the source of a component. It is cached, since Python parses the whole module to find a class."""
     return inspect.getsource(component)
 
 
 def _source_of(component: Any) -> Definition | None:
+    """Return the syntax tree of an imported component, or None if its source is not available."""
     try:
         tree = ast.parse(dedent(_read_source(component)))
-    except (OSError, TypeError):  # It is installed without its source.
+    except (OSError, TypeError):  # The component is installed without its source.
         return None
     return _definition(tree, component.__name__)
 
 
-def _source_of_module(location: str) -> Definition | None:
-    """Return a definition at ``module:name`` without importing the module; its parent packages are imported."""
-    module, _, attribute = location.partition(":")
+def _source_of_module(import_path: str) -> Definition | None:
+    """Return the syntax tree of the definition at ``module:name``, or None. Only the parent packages are imported."""
+    module, _, attribute = import_path.partition(":")
     try:
         spec = find_spec(module)
         return _definition(ast.parse(Path(str(spec and spec.origin)).read_text("utf-8")), attribute)

@@ -1,4 +1,4 @@
-"""The figure of a topology."""
+"""Draws a topology into an image file."""
 
 from __future__ import annotations
 
@@ -43,33 +43,36 @@ def save_picture(graph: nx.Graph | nx.DiGraph, spec: Spec, path: Path) -> None:
 
 
 def _choose_size(graph: nx.Graph | nx.DiGraph, points: Points) -> tuple[float, float]:
-    """Return width and height in inches: in proportion to the layout, larger for many ranks and for names."""
+    """Return the width and height in inches, in proportion to the layout and larger for many ranks or for names."""
     side = np.clip(4 + len(graph) * (3 if _read_names(graph) else 1) / 12, 5, 12)
     extent = points.max(axis=0) - points.min(axis=0)
-    share = np.clip(extent / max(float(extent.max()), 1e-9), 0.4, 1.0)
-    return max(float(side * share[0]), 4.0) + 0.6, float(side * share[1]) + 0.9
+    proportions = np.clip(extent / max(float(extent.max()), 1e-9), 0.4, 1.0)
+    return max(float(side * proportions[0]), 4.0) + 0.6, float(side * proportions[1]) + 0.9
 
 
 def _draw(axes: Any, graph: nx.Graph | nx.DiGraph, points: Points, spec: Spec) -> None:
+    """Draw the links, the ranks and the title of a graph. ``points`` (n, 2) are the positions of the ranks."""
     from matplotlib.collections import LineCollection
 
     n = len(graph)
     links = [(u, v) for u, v in graph.edges if u != v]
-    wrapping = [link for link in links if spec["name"] == "torus" and _wraps(link, sides(spec, n))]
-    straight = [link for link in links if link not in set(wrapping)]
+    wraparound_links = [link for link in links if spec["name"] == "torus" and _wraps(link, sides(spec, n))]
+    straight_links = [link for link in links if link not in set(wraparound_links)]
     if graph.is_directed():
-        _draw_arrows(axes, points, straight, {"arrowstyle": "-|>", "mutation_scale": 9, "color": _LINK})
+        _draw_arrows(axes, points, straight_links, {"arrowstyle": "-|>", "mutation_scale": 9, "color": _LINK})
     else:
-        thin = 1.4 if len(links) <= 200 else 0.5
-        axes.add_collection(LineCollection(points[np.array(straight, int).reshape(-1, 2)], colors=_LINK, lw=thin))
-    _draw_arrows(axes, points, wrapping, {"arrowstyle": "-", "color": _WRAP, "linestyle": (0, (3, 2))})
-    size = float(np.clip(9000 / max(n, 1), 40, 420))
-    axes.scatter(*points.T, s=size, c=_NODE, edgecolors="white", linewidths=1, zorder=3)
+        line_width = 1.4 if len(links) <= 200 else 0.5
+        axes.add_collection(
+            LineCollection(points[np.array(straight_links, int).reshape(-1, 2)], colors=_LINK, lw=line_width)
+        )
+    _draw_arrows(axes, points, wraparound_links, {"arrowstyle": "-", "color": _WRAP, "linestyle": (0, (3, 2))})
+    marker_area = float(np.clip(9000 / max(n, 1), 40, 420))
+    axes.scatter(*points.T, s=marker_area, c=_NODE, edgecolors="white", linewidths=1, zorder=3)
     if n <= 150:
         for rank, (x, y) in enumerate(points):
-            small = float(np.clip(np.sqrt(size) * 0.52, 4, 10))
-            axes.text(x, y, str(rank), color="white", ha="center", va="center", fontsize=small, zorder=4)
-    _draw_names(axes, _read_names(graph), points, float(np.sqrt(size)))
+            font_size = float(np.clip(np.sqrt(marker_area) * 0.52, 4, 10))
+            axes.text(x, y, str(rank), color="white", ha="center", va="center", fontsize=font_size, zorder=4)
+    _draw_names(axes, _read_names(graph), points, float(np.sqrt(marker_area)))
     title = f"{_format_title(spec)}: {plural(n, 'rank')}, {plural(len(links), 'link')}"
     axes.set_title(literal(title), color=_TEXT, fontsize=11)
     _set_limits(axes, points)
@@ -78,20 +81,26 @@ def _draw(axes: Any, graph: nx.Graph | nx.DiGraph, points: Points, spec: Spec) -
 def _set_limits(axes: Any, points: Points) -> None:
     low = points.min(axis=0)
     high = points.max(axis=0)
-    edge = 0.12 * max(float((high - low).max()), 0.5)
-    axes.set_xlim(low[0] - edge, high[0] + edge)
-    axes.set_ylim(low[1] - edge, high[1] + edge)
+    margin = 0.12 * max(float((high - low).max()), 0.5)
+    axes.set_xlim(low[0] - margin, high[0] + margin)
+    axes.set_ylim(low[1] - margin, high[1] + margin)
     axes.set_aspect("equal")
     axes.set_axis_off()
 
 
 def _format_title(spec: Spec) -> str:
-    rest = ", ".join(str(value) if not key else f"{key}={value}" for key, value in spec.items() if key != "name")
-    return Path(rest.removeprefix("path=")).stem if spec["name"] == "file" else f"{spec['name']} {rest}".strip()
+    settings_text = ", ".join(
+        str(value) if not key else f"{key}={value}" for key, value in spec.items() if key != "name"
+    )
+    return (
+        Path(settings_text.removeprefix("path=")).stem
+        if spec["name"] == "file"
+        else f"{spec['name']} {settings_text}".strip()
+    )
 
 
 def _wraps(link: tuple[int, int], sides: list[int]) -> bool:
-    """Return whether a link of a torus closes a cycle, so that it would cover the others of its row."""
+    """Return whether a link joins opposite sides of a torus. Drawn straight, it would hide the rest of its row."""
     u, v = (np.array(np.unravel_index(rank, sides)) for rank in link)
     return bool(np.abs(u - v).max() > 1)
 
@@ -107,14 +116,14 @@ def _draw_arrows(axes: Any, points: Points, links: list[tuple[int, int]], style:
 
 
 def _read_names(graph: nx.Graph | nx.DiGraph) -> dict[int, str]:
-    """Return the names of the ranks of a real network; empty if they have numbers only."""
+    """Return the names of the ranks of a real network by rank, without names that are only numbers."""
     labels = nx.get_node_attributes(graph, "label")
     return {rank: literal(str(label), rank) for rank, label in labels.items() if not str(label).lstrip("-").isdecimal()}
 
 
-def _draw_names(axes: Any, names: Mapping[int, str], points: Points, away: float) -> None:
-    """Write names below the ranks, on a light ground."""
-    ground = {"facecolor": "white", "alpha": 0.75, "edgecolor": "none", "pad": 0.6}
-    position = {"xytext": (0, -0.62 * away), "textcoords": "offset points", "ha": "center", "va": "top"}
+def _draw_names(axes: Any, names: Mapping[int, str], points: Points, marker_diameter: float) -> None:
+    """Write the names below the ranks, on a light background. ``marker_diameter`` is in points."""
+    background = {"facecolor": "white", "alpha": 0.75, "edgecolor": "none", "pad": 0.6}
+    position = {"xytext": (0, -0.62 * marker_diameter), "textcoords": "offset points", "ha": "center", "va": "top"}
     for rank, name in names.items():
-        axes.annotate(name, points[rank], color=_TEXT, fontsize=8, zorder=5, bbox=ground, **position)
+        axes.annotate(name, points[rank], color=_TEXT, fontsize=8, zorder=5, bbox=background, **position)

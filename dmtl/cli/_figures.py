@@ -1,4 +1,4 @@
-"""The figures that ``dmtl report`` is asked for, and those of its pages."""
+"""Writes the figures of ``dmtl report``, both those that its options request and those for its HTML pages."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _TITLES = {
     "trust": "Trust on each link",
 }
 _PAGE_SECONDS = 20
-"""The time that a page spends on repeating runs for a figure that nobody has asked for."""
+"""The maximum time that an HTML page spends on repeating runs for a figure that the user has not requested."""
 
 
 class Request(NamedTuple):
@@ -52,7 +52,10 @@ class Request(NamedTuple):
         return labels
 
     def write(self, sources: Sequence[Source], folder: Path) -> None:
-        """Write each figure into its file, or else as PNG and PDF into the ``folder``; or raise ConfigError."""
+        """Write the requested figures into the ``--figure`` file, or else as PNG and PDF into ``folder``.
+
+        Raises ConfigError if the options contradict each other or a figure cannot be drawn.
+        """
         kinds = self.plots or ["convergence"]
         if self.figure and len(kinds) > 1:
             raise ConfigError(f"--figure names one file, and --plot asks for {len(kinds)} figures. Use --out FOLDER.")
@@ -74,16 +77,19 @@ class Request(NamedTuple):
             raise ConfigError(" Also, ".join(dict.fromkeys(refusals)))
 
     def write_all(self, sources: Sequence[Source], folder: Path, with_trust: bool = True) -> list[Picture]:
-        """Write every figure for a page; one that cannot be drawn has no content, and the reason as its caption."""
+        """Write every kind of figure for an HTML page, and return the pictures.
+
+        A figure that cannot be drawn has no content, and its caption gives the reason.
+        """
         pictures = []
-        lacks_courses = any(source.losses and not source.course for source in sources)
+        has_missing_curves = any(source.losses and not source.course for source in sources)
         for kind, title in _TITLES.items():
             if kind == "trust" and not with_trust:
                 continue
             content = b""
-            repeats = kind not in self.plots and (kind == "gap" or lacks_courses)
+            is_limited = kind not in self.plots and (kind == "gap" or has_missing_curves)
             try:
-                plot = self._write_plot(kind, sources, [folder / f"{kind}.png", folder / f"{kind}.pdf"], repeats)
+                plot = self._write_plot(kind, sources, [folder / f"{kind}.png", folder / f"{kind}.pdf"], is_limited)
                 content = plot.files[".png"]
                 caption = f"{plot.caption} See also {kind}.pdf, and the numbers in {kind}.csv."
             except ConfigError as error:
@@ -96,14 +102,18 @@ class Request(NamedTuple):
     def _write_plot(
         self, kind: str, sources: Sequence[Source], paths: Sequence[Path], is_limited: bool = False
     ) -> Plot:
+        """Draw one figure, write it to ``paths`` with its numbers and caption, and return it.
+
+        If ``is_limited``, drawing may take only a limited amount of time and memory.
+        """
         check_suffix(paths[0])
-        numbers = paths[0].with_suffix(".csv")
-        if numbers.is_file():
-            with writing(numbers.parent), numbers.open("rb") as stored:
-                if not stored.read(16).startswith(b"plot,panel,line,"):
-                    raise ConfigError(f"the figure's numbers would replace {numbers}. Give another --figure or --out.")
+        csv_path = paths[0].with_suffix(".csv")
+        if csv_path.is_file():
+            with writing(csv_path.parent), csv_path.open("rb") as csv_file:
+                if not csv_file.read(16).startswith(b"plot,panel,line,"):
+                    raise ConfigError(f"the figure's numbers would replace {csv_path}. Give another --figure or --out.")
         suffixes = [path.suffix for path in paths]
         with limit_resources(MOST_MEMORY, _PAGE_SECONDS) if is_limited else nullcontext():
             plot = draw_plot(kind, sources, suffixes, self.metric, self.along or "rounds", self.width)
-        write_figure({path: plot.files[path.suffix] for path in (*paths, numbers)}, plot.caption)
+        write_figure({path: plot.files[path.suffix] for path in (*paths, csv_path)}, plot.caption)
         return plot

@@ -1,4 +1,4 @@
-"""``dmtl fit``."""
+"""``dmtl fit``: runs a fit for the command line, and prints its summary."""
 
 from __future__ import annotations
 
@@ -40,11 +40,14 @@ _LISTS = ("drop", "categories", "random")
 
 
 class _BriefConsole(Console):
-    """Says before the result how the target is read and which method runs; the rest can wait, unless it is urgent."""
+    """A console that prints only the reading of the target, the method and urgent messages before the result.
 
-    def __init__(self, plan: Plan, backend: Backend, quiet: bool, held: list[Message]) -> None:
+    It appends the other messages to a list, so that they can be printed after the result.
+    """
+
+    def __init__(self, plan: Plan, backend: Backend, quiet: bool, deferred_messages: list[Message]) -> None:
         super().__init__(plan, backend, quiet)
-        self._held = held
+        self._held = deferred_messages
         self._powerless = warn_of_powerless(plan.method, plan.byzantine)
 
     def on_begin(self) -> None:
@@ -55,10 +58,10 @@ class _BriefConsole(Console):
                 say(warning, warning=True)
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
-        """Leave the progress to the stages of the fit."""
+        """Print nothing, because the stages of the fit report the progress."""
 
     def on_message(self, message: Message) -> None:
-        # The summary has the notes on the data.
+        # The notes on the data are skipped, because the summary includes them.
         is_note = message.text in (*self._plan.pool.notes, describe_target(self._plan), *self._powerless)
         if message.urgent:
             super().on_message(message)
@@ -67,7 +70,7 @@ class _BriefConsole(Console):
 
 
 def make_request(arguments: Mapping[str, Any], options: Mapping[str, Any]) -> Request:
-    """Return the request of a command; ``arguments`` are fields of ``Request``, and ``options`` those of ``run``."""
+    """Build the request of a fit. ``arguments`` are fields of ``Request``, and ``options`` are those of ``dmtl run``."""
     lists = {name: split_columns(arguments[name]) for name in _LISTS}
     options = {**options, "gaps": split_columns(options["gaps"]), "name": "fit"}
     return Request(**{**arguments, **lists}, options=options)
@@ -75,30 +78,30 @@ def make_request(arguments: Mapping[str, Any], options: Mapping[str, Any]) -> Re
 
 @entry_point("fit")
 def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: bool) -> int:
-    """Fit what ``make_request`` makes of the arguments, and return the exit code."""
+    """Run the fit that the arguments and options describe, print its result, and return the exit code."""
     keep_pages()
     request = make_request(arguments, options)
-    held = list[Message]()
+    deferred_messages = list[Message]()
 
-    def run(plan: Plan, backend: Backend, files: RunFiles | None) -> Outcome:
-        console = _BriefConsole(plan, backend, quiet, held)
+    def run_plan(plan: Plan, backend: Backend, files: RunFiles | None) -> Outcome:
+        console = _BriefConsole(plan, backend, quiet, deferred_messages)
         runner = Runner(plan, backend, [console], files=files, signals=True, progress=False)
-        # The judgement reads the files back. It can find only test errors, losses that should fall, and lost sites.
+        # Judging a run reads its files again, and can only find test errors, losses that should fall, and lost sites.
         return runner.run(judge=not quiet and bool(plan.config.test or minimises(plan) or plan.seat))
 
     stages = Stages(not quiet, say)
     fitter = Fitter(request, stages, owns_job=True)
     try:
         with stages:
-            fitted = fitter.fit(run, writes=True)
-        code = fitted.outcome.exit_code
-        has_result = fitted.models and fitter.backend.speaks()
+            fit_result = fitter.fit(run_plan, writes=True)
+        code = fit_result.outcome.exit_code
+        has_result = fit_result.models and fitter.backend.speaks()
         if has_result:
-            _print_result(fitted, quiet)
-        for message in held:
+            _print_result(fit_result, quiet)
+        for message in deferred_messages:
             say(message.text, message.warning)
         if has_result and not quiet:
-            folder = quote(str(fitted.outcome.folder))
+            folder = quote(str(fit_result.outcome.folder))
             say(f"the models are in {folder}. Next: dmtl summary {folder}; dmtl predict {folder} --data NEW.csv")
     except AgreedError as error:
         if str(error):
@@ -108,27 +111,27 @@ def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: b
     return code
 
 
-def _summarise_job(fitted: Fitted, folder: Path) -> FitSummary:
-    """Return the summary with what other processes have written into the folder, if they share it."""
-    plan = fitted.plan
+def _summarise_job(fit_result: Fitted, folder: Path) -> FitSummary:
+    """Return the summary of a fit, including the results of other processes if they share the folder."""
+    plan = fit_result.plan
     if not plan.seat:
-        return summarise(fitted.models, fitted.record)
-    if plan.byzantine or not cover_all_tasks(fitted.models):
+        return summarise(fit_result.models, fit_result.record)
+    if plan.byzantine or not cover_all_tasks(fit_result.models):
         return Trained(folder).summary()
     labels = [*map(plan.label, range(plan.topology.size))]
-    return summarise(fitted.models, read_fit_record(folder, fitted.models, labels))
+    return summarise(fit_result.models, read_fit_record(folder, fit_result.models, labels))
 
 
-def _print_result(fitted: Fitted, quiet: bool) -> None:
-    """Print the summary without what the run has said already."""
-    folder = fitted.outcome.folder
+def _print_result(fit_result: Fitted, quiet: bool) -> None:
+    """Print the summary of a fit without the notes that were already printed, or only the flagged tasks if ``quiet``."""
+    folder = fit_result.outcome.folder
     assert folder is not None
-    summary = _summarise_job(fitted, folder)
+    summary = _summarise_job(fit_result, folder)
     if quiet:
         for sentence in describe_flagged(summary):
             say(sentence, warning=True)
         return
-    notes = tuple(note for note in summary.notes if note.rstrip(".") not in fitted.plan.pool.notes[-1:])
+    notes = tuple(note for note in summary.notes if note.rstrip(".") not in fit_result.plan.pool.notes[-1:])
     print(format_summary(msgspec.structs.replace(summary, notes=notes), task_table=False), flush=True)
     if defence := read_defence(folder, summary):
         print(f"\nDefence: {defence.sentence}.\n{defence.format_table()}", flush=True)
@@ -138,10 +141,10 @@ def fit_new_tasks(run: str, data: str, column: str | None, out: str | None, over
     """Write a model for each new task in ``data`` into ``out``, from the population of the finished ``run``."""
     if not out:
         raise ConfigError("fit --from needs a folder for the new models. Add --out DIR.")
-    finished = Trained(Path(run))
-    for note in get_file_notes(finished):
+    finished_run = Trained(Path(run))
+    for note in get_file_notes(finished_run):
         say(note, warning=True)
-    models, notes = adapt_to_rows(choice_of(finished).models, data, column=column)
+    models, notes = adapt_to_rows(choice_of(finished_run).models, data, column=column)
     write_adapted(Path(out).expanduser(), models, overwrite)
     if not quiet:
         for note in notes:

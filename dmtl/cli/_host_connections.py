@@ -1,4 +1,4 @@
-"""The launcher's connections to its hosts, none of which can make it wait without limit."""
+"""The connections of the launcher to its hosts. No host can make the launcher wait indefinitely."""
 
 from __future__ import annotations
 
@@ -21,43 +21,43 @@ from dmtl.runtime.tcp.host import PULSE, Answers, Orders, Report
 __all__ = ["Host", "HostLine", "Inbox", "hang_up"]
 
 _PASSED_ON = ("DMTL_", "OMP_", "OPENBLAS_", "MKL_", "CUDA_")
-"""beginnings of the environment variables that ranks get on all hosts"""
+"""The prefixes of the environment variables that are forwarded to the ranks on all hosts."""
 _OF_THIS_PYTHON = ("PYTHON", "VIRTUAL_ENV")
-"""the same for hosts that use the launcher's Python"""
+"""The prefixes of further variables, which are forwarded only to hosts that use the launcher's Python."""
 HANGING_UP = 5.0
-"""seconds for which hosts are waited for once the launcher has hung up"""
+"""The number of seconds for which the launcher waits for the hosts after closing its connections."""
 
 
 class Host(NamedTuple):
-    """A machine of a network, and how its ranks are started."""
+    """A machine of a network, with its number of ranks (``size``) and the settings for starting them."""
 
     name: str
-    """empty: the launcher's own"""
+    """The host name, or an empty string for the launcher's own machine."""
     size: int
     port: int = 0
     folder: str = ""
     python: str = ""
-    """empty: the launcher's own, as for the folder"""
+    """The path of Python. If it or ``folder`` is empty, that of the launcher is used."""
 
     def __str__(self) -> str:
         return f"host {self.name or 'localhost'!r}"
 
 
 class Inbox:
-    """What all hosts say, and the launcher's signals, in the order of their arrival."""
+    """A queue of the reports of all hosts and the signals to the launcher, in the order of their arrival."""
 
     def __init__(self) -> None:
         self.clock = 0.0
-        """seconds for which the launcher has listened; a host is not to blame for a time in which it was suspended"""
+        """The seconds that the launcher has listened. Time in which it was suspended must not count against a host."""
         self._queue: SimpleQueue[tuple[HostLine, Report | None] | int] = SimpleQueue()
         self._last_look = monotonic()
 
     def put(self, item: tuple[HostLine, Report | None] | int) -> None:
-        """Add a host with its report, or with None once it has gone; or a signal, from its handler."""
+        """Add a connection with its report, a connection with None once it has closed, or the number of a signal."""
         self._queue.put(item)
 
     def get(self) -> tuple[HostLine, Report | None] | int | None:
-        """Return the next item; None if none comes within a moment."""
+        """Return the next item, or None if none arrives within a short timeout, and advance the clock."""
         item = None
         with suppress(Empty):
             item = self._queue.get(timeout=PULSE / 4)
@@ -70,17 +70,22 @@ class Inbox:
 
 
 class HostLine:
-    """The process that the agent has started on one host; see ``runtime.tcp.host`` for what it says."""
+    """The connection to the process that the agent, such as ssh, has started on one host.
 
-    def __init__(self, host: Host, first: int, size: int, agent: str, arguments: Sequence[str], inbox: Inbox) -> None:
-        """Start the ranks from ``first`` on, of a network of that ``size``."""
+    ``runtime.tcp.host`` defines the messages.
+    """
+
+    def __init__(
+        self, host: Host, first_rank: int, size: int, agent: str, arguments: Sequence[str], inbox: Inbox
+    ) -> None:
+        """Start the host's ranks, which are numbered from ``first_rank`` in a network of ``size`` ranks."""
         self.host = host
-        self.ranks = range(first, first + host.size)
+        self.ranks = range(first_rank, first_rank + host.size)
         self.last_heard = 0.0
-        """by the clock of the inbox"""
+        """The time of the host's last report, by the clock of the inbox."""
         self.has_spoken = False
-        passed_on = _PASSED_ON if host.python else (*_PASSED_ON, *_OF_THIS_PYTHON)
-        environment = {key: value for key, value in os.environ.items() if key.startswith(passed_on)}
+        prefixes = _PASSED_ON if host.python else (*_PASSED_ON, *_OF_THIS_PYTHON)
+        environment = {key: value for key, value in os.environ.items() if key.startswith(prefixes)}
         python = host.python or sys.executable
         command = [os.path.expanduser(python), "-m", "dmtl.runtime.tcp.host"]
         if host.name:
@@ -102,40 +107,42 @@ class HostLine:
         Thread(target=self._read, args=(inbox,), daemon=True).start()
 
     def tell(self, answers: Answers) -> None:
-        """Send a line; returns at once."""
+        """Queue a message for the host, without waiting for it to be sent."""
         self._outgoing.put(answers)
 
     def close(self) -> None:
-        """Say that no line follows."""
+        """Close the input of the host once all queued messages have been sent."""
         self._outgoing.put(None)
 
     def _write(self) -> None:
+        """Write the queued messages to the host as JSON lines until the connection is closed. It runs in a thread."""
         assert self.process.stdin
-        with suppress(OSError), self.process.stdin as pipe:  # If the host is gone, reading shows it.
-            while (line := self._outgoing.get()) is not None:
-                pipe.write(msgspec.json.encode(line) + b"\n")
+        with suppress(OSError), self.process.stdin as pipe:  # If the host is gone, the reading thread notices.
+            while (message := self._outgoing.get()) is not None:
+                pipe.write(msgspec.json.encode(message) + b"\n")
                 pipe.flush()
 
     def _read(self, inbox: Inbox) -> None:
+        """Put each report of the host into the inbox, followed by None when its output ends. It runs in a thread."""
         assert self.process.stdout
         with suppress(OSError, msgspec.DecodeError), self.process.stdout as pipe:
             for line in pipe:
                 report = msgspec.json.decode(line, type=Report)
                 self.has_spoken = True
-                if report.rank is None or report.rank in self.ranks:  # No host speaks for another's ranks.
+                if report.rank is None or report.rank in self.ranks:  # A host may report only on its own ranks.
                     inbox.put((self, report))
         inbox.put((self, None))
 
 
-def hang_up(lines: Iterable[HostLine]) -> None:
-    """Close the lines, wait a little for their processes, and end the agents that are left."""
-    lines = list(lines)
-    for line in lines:
-        line.close()
+def hang_up(connections: Iterable[HostLine]) -> None:
+    """Close the connections, wait briefly for their processes, and kill the agents that are still running."""
+    connections = list(connections)
+    for connection in connections:
+        connection.close()
     deadline = monotonic() + HANGING_UP
-    for line in lines:
+    for connection in connections:
         try:
-            line.process.wait(max(0.0, deadline - monotonic()))
+            connection.process.wait(max(0.0, deadline - monotonic()))
         except subprocess.TimeoutExpired:
-            line.process.kill()
-            line.process.wait()
+            connection.process.kill()
+            connection.process.wait()

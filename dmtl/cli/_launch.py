@@ -1,4 +1,4 @@
-"""What the options of ``dmtl launch`` mean for each host."""
+"""Resolves the options of ``dmtl launch`` into the settings of each host."""
 
 from __future__ import annotations
 
@@ -27,28 +27,29 @@ def lay_out(
 
 
 def _by_host(option: str, values: Sequence[str], hosts: Collection[str]) -> dict[str, str]:
-    """Return the value of an option for each host, empty where it has none; one with HOST= has precedence."""
-    common = ""
-    own = {}
+    """Return the value of an option for each host, or an empty string. HOST=VALUE overrides a value for all hosts."""
+    common_value = ""
+    host_values = {}
     for text in values:
         host, equals, value = text.partition("=")
         if not equals or "/" in host:
-            common = text
+            common_value = text
         elif host and host in hosts:
-            own[host] = value
+            host_values[host] = value
         else:
             names = ", ".join(hosts) or "none"
             raise ConfigError(f"{option} is {text!r}, and {host!r} is not in --hosts, which names {names}.")
-    return {host: own.get(host, common) for host in hosts}
+    return {host: host_values.get(host, common_value) for host in hosts}
 
 
 def _port(text: str, ranks: int) -> int:
-    highest = 2**16 - ranks
-    if text and not (text.isdecimal() and int(text) <= highest):
-        raise ConfigError(f"--port is {text!r}. For {ranks} ranks on a host it is a number up to {highest}; 0: any.")
+    """Parse the first port of a host with this number of ``ranks``. An empty text gives 0, which means any port."""
+    max_port = 2**16 - ranks
+    if text and not (text.isdecimal() and int(text) <= max_port):
+        raise ConfigError(f"--port is {text!r}. For {ranks} ranks on a host it is a number up to {max_port}; 0: any.")
     return int(text or 0)
 
 
 def names_absent_files(flags: dict[str, Any]) -> bool:
-    """Return whether the settings are in files that the launcher's folder lacks; the hosts then read their own."""
+    """Return whether ``--config`` or ``--resume`` names a path that is missing here. Hosts then read their own."""
     return any(flags.get(key) and not Path(flags[key]).expanduser().exists() for key in ("config", "resume"))

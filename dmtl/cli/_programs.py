@@ -11,27 +11,30 @@ from dmtl.cli._diagnosis import implementation
 __all__ = ["LIMIT", "ompi_info", "output", "run_program"]
 
 LIMIT = 60.0
-"""seconds that another program may take"""
+"""The number of seconds that another program may take."""
 
 
 def ompi_info(mpirun: str, version: str) -> str:
-    """Return all that the ``ompi_info`` beside an Open MPI ``mpirun`` prints; ``version`` is the text of the latter."""
+    """Return the output of the ``ompi_info --all`` next to ``mpirun``, or an empty string if that is not Open MPI.
+
+    ``version`` is the version text of ``mpirun``.
+    """
     if implementation(version).name != "Open MPI":
         return ""
     return output([str(Path(mpirun).with_name("ompi_info")), "--all"])
 
 
 def output(command: Sequence[str]) -> str:
-    """Return what a program prints to both streams; empty if it cannot be run."""
+    """Return the standard output and standard error of a program, or an empty string if it cannot be run in time."""
     try:
-        done = run_program(command, LIMIT)
+        process = run_program(command, LIMIT)
     except (OSError, subprocess.TimeoutExpired):
         return ""
-    return done.stdout + done.stderr
+    return process.stdout + process.stderr
 
 
 def run_program(command: Sequence[str], limit: float) -> subprocess.CompletedProcess[str]:
-    """Run a program to its end; raise OSError if there is none and TimeoutExpired after ``limit`` seconds."""
+    """Run a program to its end. Raise OSError if it is missing, and TimeoutExpired after ``limit`` seconds."""
     return subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=limit, errors="replace", check=False
     )

@@ -1,7 +1,9 @@
-"""The changes of a refused command that may be proposed. ``_remedy`` finds out which of them is accepted.
+"""Proposes corrections for a refused command. ``_remedy`` finds out which of them is accepted.
 
 A proposal keeps all that the user has asked for. It either writes the same request in dmtl's spelling, or adds a
 setting that the error advises and the user has left open. Both follow from the data of an error, never from its text.
+
+In this module, ``words`` are the arguments of a command, with each option and each value as a word of its own.
 """
 
 from __future__ import annotations
@@ -21,18 +23,18 @@ __all__ = ["propose_corrections"]
 
 _NEVER_PROPOSED = ("--force", "--trust-code", "--overwrite", "--config", "--resume", "--start-from", "--from", "--set")
 _NEVER_ADVISED = ("overwrite", "data.min_count", "data.target")
-"""The user must decide on these: they delete results, disclose more, or say what is to be predicted."""
+"""The settings that only the user may decide, since they delete results, disclose more, or choose the target."""
 _SETTINGS = {"lambda": "strength", "lam": "strength", "lr": "step_size", "std": "sigma", "degree": "d", "k": "d"}
-"""What a setting that a component does not have may be called in dmtl."""
+"""Common names of settings, each with its name in dmtl. They apply if a component has no setting of the typed name."""
 _LOSS_RATES = ("--drop-rate", "--drop-prob", "--packet-loss", "--message-loss", "--loss-rate")
 _SIMILARITY = 0.75
-"""The least share of common letters of a name and its misspelling: one of four letters may be wrong."""
+"""The minimum share of letters that a name and its misspelling have in common. One of four letters may be wrong."""
 
 
 def propose_corrections(
     command: click.Command, words: list[str], error: click.UsageError | DmtlError
 ) -> Iterator[list[str]]:
-    """Yield the commands that follow from an error, the most faithful first."""
+    """Yield the corrected arguments that follow from an error, those closest to the user's request first."""
     if isinstance(error, click.NoSuchOption):
         yield from _respell_option(command, words, error.option_name)
     elif isinstance(error, click.BadParameter):
@@ -50,37 +52,48 @@ def propose_corrections(
 
 
 def _respell_option(command: click.Command, words: list[str], flag: str) -> Iterator[list[str]]:
-    """Yield the commands in which an unknown option is written as dmtl takes it."""
+    """Yield the commands in which the unknown option ``flag`` is replaced by its equivalent in dmtl."""
     value = _get(words, flag)
-    others = _remove(words, flag)
+    other_words = _remove(words, flag)
     if flag == "--data":  # The table of a fit is an argument.
         yield [word for word in words if word != flag]
     elif flag in _LOSS_RATES:
-        yield _set(others, "--link", ",".join(filter(None, (_get(words, "--link"), f"drop={_spell_share(value)}"))))
+        yield _set(
+            other_words, "--link", ",".join(filter(None, (_get(words, "--link"), f"drop={_spell_share(value)}")))
+        )
     elif flag.replace("_", "-") == "--batch-size" and (loss := _get(words, "--loss")):
-        yield _set(others, "--loss", _add_setting(loss, f"batch={value}"))
+        yield _set(other_words, "--loss", _add_setting(loss, f"batch={value}"))
     elif flag == "--momentum" and command.name != "study":
-        yield _set(others, "--algorithm", _add_setting(_get(words, "--algorithm") or "diffusion", f"momentum={value}"))
-    spellings = {name: (*one.opts, *one.secondary_opts) for one in command.params for name in one.opts}
+        yield _set(
+            other_words, "--algorithm", _add_setting(_get(words, "--algorithm") or "diffusion", f"momentum={value}")
+        )
+    spellings = {
+        name: (*parameter.opts, *parameter.secondary_opts) for parameter in command.params for name in parameter.opts
+    }
     spellings |= {name: names for names in spellings.values() for name in names}
-    meant = _find_misspelt(flag, spellings) or [name for name in spellings if name.startswith(flag)]
-    if len(meant) == 1 and meant[0] not in _NEVER_PROPOSED and not {*spellings[meant[0]]} & {*words}:
-        yield [meant[0] if word == flag else word for word in words]
+    candidates = _find_misspelt(flag, spellings) or [name for name in spellings if name.startswith(flag)]
+    if len(candidates) == 1 and candidates[0] not in _NEVER_PROPOSED and not {*spellings[candidates[0]]} & {*words}:
+        yield [candidates[0] if word == flag else word for word in words]
 
 
-def _respell_name(words: list[str], name: str, allowed: tuple[str, ...]) -> Iterator[list[str]]:
-    """Yield the command with an unknown name corrected, if it occurs once and can mean only one of the ``allowed``."""
-    meant = [_SETTINGS[name]] if _SETTINGS.get(name) in allowed else _find_misspelt(name, allowed)
+def _respell_name(words: list[str], name: str, valid_names: tuple[str, ...]) -> Iterator[list[str]]:
+    """Yield the command with an unknown name corrected, if it occurs once and matches just one of ``valid_names``."""
+    candidates = [_SETTINGS[name]] if _SETTINGS.get(name) in valid_names else _find_misspelt(name, valid_names)
     pattern = re.compile(rf"(?<![\w.-]){re.escape(name)}(?![\w.-])")
-    if len(meant) == 1 and sum(len(pattern.findall(word)) for word in words) == 1:
-        yield [pattern.sub(lambda _: meant[0], word) for word in words]
+    if len(candidates) == 1 and sum(len(pattern.findall(word)) for word in words) == 1:
+        yield [pattern.sub(lambda _: candidates[0], word) for word in words]
 
 
-def _find_misspelt(typed: str, names: Iterable[str]) -> list[str]:
-    """Return the names that ``typed`` may be a slip for. Their lengths must be near: 'dp-' or 'no-' is no slip."""
-    near = (name for name in names if abs(len(name) - len(typed)) <= 1)
-    letters = typed.lstrip("-").lower()
-    return [name for name in near if SequenceMatcher(None, letters, name.lstrip("-").lower()).ratio() >= _SIMILARITY]
+def _find_misspelt(typed_name: str, names: Iterable[str]) -> list[str]:
+    """Return the names of which ``typed_name`` may be a misspelling.
+
+    The lengths may differ by at most one, because a prefix such as 'dp-' or 'no-' is not a typing error.
+    """
+    candidates = (name for name in names if abs(len(name) - len(typed_name)) <= 1)
+    letters = typed_name.lstrip("-").lower()
+    return [
+        name for name in candidates if SequenceMatcher(None, letters, name.lstrip("-").lower()).ratio() >= _SIMILARITY
+    ]
 
 
 def _follow_advice(command: click.Command, words: list[str], error: DmtlError) -> Iterator[list[str]]:
@@ -89,21 +102,21 @@ def _follow_advice(command: click.Command, words: list[str], error: DmtlError) -
         from dmtl.results._new_folder import find_free_folder
 
         yield _set(words, "--out", str(find_free_folder(Path(folder).expanduser())))
-    given = {name for option in command.params if {*option.opts} & {*words} for name in option.opts}
+    present_flags = {name for option in command.params if {*option.opts} & {*words} for name in option.opts}
     for advice in error.advice:
         if not isinstance(advice, Advice) or advice.value is None or advice.setting in _NEVER_ADVISED:
             continue
         with entry_point("fit" if command.name == "fit" else "run"):
             addition = spell((advice,))
         if addition.startswith("--"):
-            if addition.split()[0] not in (*given, *_NEVER_PROPOSED):
+            if addition.split()[0] not in (*present_flags, *_NEVER_PROPOSED):
                 yield [*words, *shlex.split(addition)]
         elif (table := _get(words, "--data")) and f"{addition.partition('=')[0]}=" not in table.replace("-", "_"):
             yield _set(words, "--data", f"{table},{addition}")
 
 
 def _vary_lists(words: list[str]) -> list[str]:
-    """Return a study's command with each list of components as the values of ``--over``."""
+    """Return the arguments of a study in which each comma-separated list of components is passed to ``--over``."""
     for flag in ("--algorithm", "--screen", "--attack", "--topology"):
         if "," in (values := _get(words, flag)):
             words = [*_remove(words, flag), "--over", f"{flag[2:]}={values}"]
@@ -111,10 +124,12 @@ def _vary_lists(words: list[str]) -> list[str]:
 
 
 def _spell_share(text: str) -> str:
+    """Convert a percentage such as ``20%`` to a fraction such as ``0.2``, and return any other text unchanged."""
     return str(int(text[:-1]) / 100) if re.fullmatch(r"\d+%", text) else text
 
 
 def _add_setting(component: str, setting: str) -> str:
+    """Append a setting ``KEY=VALUE`` to a component that is written as ``NAME`` or ``NAME:SETTINGS``."""
     return f"{component}{',' if ':' in component else ':'}{setting}"
 
 
@@ -125,6 +140,7 @@ def _get(words: list[str], flag: str) -> str:
 
 
 def _remove(words: list[str], flag: str) -> list[str]:
+    """Return the arguments without an option and its value."""
     if flag not in words:
         return words
     index = words.index(flag)
@@ -132,6 +148,7 @@ def _remove(words: list[str], flag: str) -> list[str]:
 
 
 def _set(words: list[str], flag: str, value: str) -> list[str]:
+    """Return the arguments with an option set to ``value``. A new option is appended."""
     index = words.index(flag) if flag in words else len(words)
-    others = _remove(words, flag)
-    return [*others[:index], flag, value, *others[index:]]
+    other_words = _remove(words, flag)
+    return [*other_words[:index], flag, value, *other_words[index:]]

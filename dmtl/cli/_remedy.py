@@ -35,25 +35,28 @@ _MOST_PLANS = 16
 _SECONDS = 10.0
 """The processor time of a command after which no further plan is begun."""
 _LARGEST_TABLE = 2**24
-"""A file with more bytes is not read again."""
+"""The size of the largest file that is read again to try a correction."""
 _WITH_OTHER_FILES = ("--config", "--resume", "--start-from", "--from", "--help", "-h", "--help-all")
 
 
-def suggest_command(command: click.Command | None, typed: Sequence[str], began: float, processes: int = 1) -> str:
+def suggest_command(
+    command: click.Command | None, arguments: Sequence[str], start_time: float, processes: int = 1
+) -> str:
     """Return " Try: " and a command, or an empty string if none is found.
 
-    ``typed`` are the command's arguments, and ``began`` is the processor time at its start.
+    ``arguments`` holds the command's arguments, and ``start_time`` is the processor time at its start. ``processes`` is
+    the number of processes of the MPI job.
     """
     if (
         command
         and command.name == "report"
-        and not any(word.rstrip("/") != "runs" and word[:1] != "-" for word in typed)
+        and not any(word.rstrip("/") != "runs" and word[:1] != "-" for word in arguments)
     ):
-        return _suggest_report(typed)
+        return _suggest_report(arguments)
     if not isinstance(command, Sectioned):
         return ""
     options = {flag: option for option in command.params for flag in (*option.opts, *option.secondary_opts)}
-    words = [part for word in typed for part in (word.split("=", 1) if word.startswith("--") else [word])]
+    words = [part for word in arguments for part in (word.split("=", 1) if word.startswith("--") else [word])]
     words = respell_options(words, options.keys() - {"--task-column"})
     if any(word in _WITH_OTHER_FILES or not _may_read_again(word, processes) for word in words):
         return ""
@@ -64,23 +67,27 @@ def suggest_command(command: click.Command | None, typed: Sequence[str], began: 
         checked(_refuse_code),
         command_line(),
     ):
-        if accepted := _search(command, words, began + _SECONDS, processes):
+        if corrected_words := _search(command, words, start_time + _SECONDS, processes):
             if script := os.environ.get("DMTL_SCRIPT"):  # run_mpi.sh asks for the configuration before it starts ranks.
-                return f" Try: {shlex.join([script, *(word for word in accepted if word != '--print-config')])}"
-            return f" Try: {shlex.join(['dmtl', *accepted])}"
+                return f" Try: {shlex.join([script, *(word for word in corrected_words if word != '--print-config')])}"
+            return f" Try: {shlex.join(['dmtl', *corrected_words])}"
     return ""
 
 
-def _suggest_report(typed: Sequence[str]) -> str:
-    """Return the hint for a report that names no run: the newest in the default folder."""
+def _suggest_report(arguments: Sequence[str]) -> str:
+    """Return a hint to report the newest run in the default folder, or an empty string if there is none."""
     with suppress(OSError, ValueError):
-        newest = max(Path("runs").glob("*/config.toml"), key=lambda path: path.stat().st_mtime).parent
-        return f" Try: {shlex.join(['dmtl', 'report', str(newest), *[word for word in typed if word == '--html']])}"
+        newest_run = max(Path("runs").glob("*/config.toml"), key=lambda path: path.stat().st_mtime).parent
+        return f" Try: {shlex.join(['dmtl', 'report', str(newest_run), *[word for word in arguments if word == '--html']])}"
     return ""
 
 
 def _may_read_again(word: str, processes: int) -> bool:
-    """Return False for a pipe, a large table, and under MPI any table, which may belong to another site."""
+    """Return whether the file that an argument may name can be read again to try a correction.
+
+    This excludes a pipe, a large table, a path with a placeholder, and under MPI any table, which may belong to another
+    site.
+    """
     with suppress(OSError, ValueError, RuntimeError):
         path = Path(word.removeprefix("file:").removeprefix("path=").partition(",")[0]).expanduser()
         if path.exists() and not (path / "config.toml").exists():
@@ -88,28 +95,31 @@ def _may_read_again(word: str, processes: int) -> bool:
     return "{" not in word
 
 
-def _refuse_code(place: str) -> None:
+def _refuse_code(import_path: str) -> None:
     raise RuntimeError("code is not loaded for a hint.")  # This ends the search.
 
 
 def _search(command: click.Command, words: list[str], deadline: float, processes: int) -> list[str]:
-    """Return the first accepted arguments of ``dmtl``, with the fewest corrections, or an empty list."""
+    """Return the accepted arguments of ``dmtl`` that need the fewest corrections, or an empty list.
+
+    The search is breadth-first, and stops at the processor time ``deadline``.
+    """
     corrections = deque([words])
-    tried: list[list[str]] = []
-    while corrections and len(tried) < _MOST_PLANS and process_time() < deadline:
+    tried_candidates: list[list[str]] = []
+    while corrections and len(tried_candidates) < _MOST_PLANS and process_time() < deadline:
         candidate = corrections.popleft()
-        if candidate in tried:
+        if candidate in tried_candidates:
             continue
-        tried.append(candidate)
+        tried_candidates.append(candidate)
         error = _find_error(command, candidate, processes)
-        if error is None:  # If the error came after planning, no plan can show that it is gone.
+        if error is None:  # If the original error came after planning, no plan can show that it is fixed.
             return [] if candidate is words else [str(command.name), *candidate]
         corrections.extend(propose_corrections(command, candidate, error))
     return []
 
 
 def _find_error(command: click.Command, words: list[str], processes: int) -> click.UsageError | DmtlError | None:
-    """Plan a command, and return why it is refused."""
+    """Plan a command, and return the error with which it is refused, or None."""
     try:
         with command.make_context(command.name, list(words)) as context:
             _plan(str(command.name), context.params, processes)
@@ -119,12 +129,13 @@ def _find_error(command: click.Command, words: list[str], processes: int) -> cli
 
 
 def _plan(name: str, parameters: dict[str, Any], processes: int) -> None:
+    """Plan the command ``name`` from its parsed ``parameters`` without running it, and raise any error of the plan."""
     from dmtl.experiment.config import load
     from dmtl.experiment.plan import plan_for_runner
     from dmtl.results.folder import check_free
 
-    of_command = ("quiet", "print_config", "as_json", "b", "hosts", "jobs", "dry_run", "part", "mpi", "finished")
-    flags = {key: value for key, value in parameters.items() if key not in of_command}
+    command_options = ("quiet", "print_config", "as_json", "b", "hosts", "jobs", "dry_run", "part", "mpi", "finished")
+    flags = {key: value for key, value in parameters.items() if key not in command_options}
     if name == "study":
         from dmtl.cli.study import count_runs, study_of
 

@@ -1,7 +1,7 @@
-"""The Byzantine neighbours of each honest rank, against the number that its screen is made for.
+"""Compares the number of Byzantine neighbours of each honest rank with the number that its screen tolerates.
 
-A capacity is a statement about one rank's average in one round: the influence of so many Byzantine neighbours on it is
-bounded. The verdict is about the whole run, and is that of ``experiment._defence.guarantee``.
+A screen's capacity is the number of Byzantine neighbours whose influence on one rank's average in one round is bounded.
+The verdict is about the whole run, and comes from ``experiment._defence.guarantee``.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ __all__ = [
 
 
 class Stand(NamedTuple):
-    """One honest rank and its neighbours."""
+    """The numbers of neighbours and of Byzantine neighbours of one honest rank, with the capacity of its screen."""
 
     rank: int
     neighbours: int
     byzantine: int
-    """number of its Byzantine neighbours"""
+    """The number of the rank's Byzantine neighbours."""
     capacity: int
-    """number of Byzantine neighbours whose influence the screen bounds"""
+    """The number of Byzantine neighbours whose influence the screen bounds."""
 
     @property
     def holds(self) -> bool:
@@ -43,45 +43,56 @@ class Stand(NamedTuple):
         return self.byzantine <= self.capacity
 
 
-def stands(topology: Topology, screen: Screen, byzantine: Collection[int]) -> list[Stand]:
-    """Return one entry per honest rank, ascending; ``byzantine`` are the Byzantine ranks."""
-    sources = {rank: topology.sources(rank) for rank in range(topology.size) if rank not in byzantine}
+def stands(topology: Topology, screen: Screen, byzantine_ranks: Collection[int]) -> list[Stand]:
+    """Return the neighbour counts and the capacity of each honest rank, ordered by rank."""
+    sources = {rank: topology.sources(rank) for rank in range(topology.size) if rank not in byzantine_ranks}
     return [
-        Stand(rank, len(neighbours), sum(other in byzantine for other in neighbours), screen.capacity(len(neighbours)))
+        Stand(
+            rank,
+            len(neighbours),
+            sum(neighbour in byzantine_ranks for neighbour in neighbours),
+            screen.capacity(len(neighbours)),
+        )
         for rank, neighbours in sources.items()
     ]
 
 
-def verdict(honest: Sequence[Stand], linear: bool) -> tuple[bool, str]:
-    """Return whether the influence is bounded at every honest rank, and a sentence; ``linear``: the plain average."""
-    failing = [stand for stand in honest if not stand.holds]
+def verdict(honest_ranks: Sequence[Stand], linear: bool) -> tuple[bool, str]:
+    """Return whether the influence of Byzantine ranks is bounded at every honest rank, and a sentence about it.
+
+    ``linear`` says whether the screen is the plain average.
+    """
+    exposed_ranks = [entry for entry in honest_ranks if not entry.holds]
     if linear:
-        return not failing, "influence not bounded: one Byzantine rank moves its neighbours without limit"
-    if not failing:
+        return not exposed_ranks, "influence not bounded: one Byzantine rank moves its neighbours without limit"
+    if not exposed_ranks:
         return True, "influence bounded at every honest rank"
     return False, "influence not bounded at " + "\n".join(
-        f"{_name_ranks(ranks)}: {_describe_stand(one)}" for one, ranks in _group_alike(failing)
+        f"{_name_ranks(ranks)}: {_describe_stand(counts)}" for counts, ranks in _group_alike(exposed_ranks)
     )
 
 
-def _describe_stand(stand: Stand) -> str:
-    return f"{stand.byzantine} Byzantine of {plural(stand.neighbours, 'neighbour')}, capacity {stand.capacity}"
+def _describe_stand(counts: Stand) -> str:
+    return f"{counts.byzantine} Byzantine of {plural(counts.neighbours, 'neighbour')}, capacity {counts.capacity}"
 
 
-def _group_alike(honest: Sequence[Stand]) -> list[tuple[Stand, list[int]]]:
-    """Group the ranks with equal numbers, those farthest beyond the capacity first."""
+def _group_alike(honest_ranks: Sequence[Stand]) -> list[tuple[Stand, list[int]]]:
+    """Group the ranks that have equal counts. The groups that exceed their capacity the most come first."""
     groups: dict[Stand, list[int]] = {}
-    for stand in honest:
-        groups.setdefault(stand._replace(rank=0), []).append(stand.rank)
+    for counts in honest_ranks:
+        groups.setdefault(counts._replace(rank=0), []).append(counts.rank)
     return sorted(groups.items(), key=lambda item: (item[0].capacity - item[0].byzantine, item[0].neighbours))
 
 
-def capacity_anywhere(topology: Topology, screen: Screen, changing: ChangingGraph | None = None) -> int | None:
-    """Return the largest number of Byzantine ranks whose influence is bounded at any places; None: any number."""
+def capacity_anywhere(topology: Topology, screen: Screen, changing_graph: ChangingGraph | None = None) -> int | None:
+    """Return the largest number of Byzantine ranks whose influence is bounded wherever they are in the graph.
+
+    The result is None if the influence of any number of them is bounded.
+    """
     capacities = []
     for rank in range(topology.size):
         neighbours = len(topology.sources(rank))
-        capacity = find_capacity_in_draws(screen, changing, neighbours)
+        capacity = find_capacity_in_draws(screen, changing_graph, neighbours)
         if capacity < neighbours:  # Otherwise all neighbours of this rank may be Byzantine.
             capacities.append(capacity)
     return min(capacities, default=None)
@@ -91,46 +102,50 @@ def screen_lines(plan: Plan) -> list[Line]:
     """Return the section of ``dmtl check`` about the screen and the Byzantine ranks."""
     byzantine = sorted(plan.byzantine)
     names = [plan.label(rank) for rank in byzantine if plan.label(rank) not in (str(rank), f"rank {rank}")]
-    tasks = f" ({list_some(names, 6)})" if names else ""
+    task_names = f" ({list_some(names, 6)})" if names else ""
     lines = [
         Line(
-            "byzantine_ranks", byzantine, f"{len(byzantine)}: {_name_ranks(byzantine)}{tasks}" if byzantine else "none"
+            "byzantine_ranks",
+            byzantine,
+            f"{len(byzantine)}: {_name_ranks(byzantine)}{task_names}" if byzantine else "none",
         )
     ]
     if Needs.UNSCREENED in plan.algorithm.needs:
-        how = "screens by itself" if name_defence(plan) == BUILT_IN else "asks no screen"
-        return [*lines, Line("screen", None, f"{name_defence(plan)}: {plan.config.algorithm['name']!r} {how}")]
+        screen_use = "screens by itself" if name_defence(plan) == BUILT_IN else "asks no screen"
+        return [*lines, Line("screen", None, f"{name_defence(plan)}: {plan.config.algorithm['name']!r} {screen_use}")]
     names = [spec["name"] for spec in plan.config.screen]
     lines.append(Line("screen", names, name_defence(plan).replace("+", " + ")))
     if byzantine:
         lines += _verdict_lines(stands(plan.topology, plan.screen, plan.byzantine), plan)
-    anywhere = capacity_anywhere(plan.topology, plan.screen, plan.changing)
-    return [*lines, Line("capacity", anywhere, _describe_capacity(anywhere))]
+    capacity = capacity_anywhere(plan.topology, plan.screen, plan.changing)
+    return [*lines, Line("capacity", capacity, _describe_capacity(capacity))]
 
 
-def _describe_capacity(anywhere: int | None) -> str:
-    if anywhere == 0:
+def _describe_capacity(capacity: int | None) -> str:
+    """Describe the worst-case capacity of a screen in words. None stands for any number of Byzantine ranks."""
+    if capacity == 0:
         return "none: at the worst place the screen does not bound the influence of a single Byzantine rank"
-    number = "any number of Byzantine ranks" if anywhere is None else plural(anywhere, "Byzantine rank")
-    return f"{number}, wherever {'it is' if anywhere == 1 else 'they are'}, in a single round"
+    number = "any number of Byzantine ranks" if capacity is None else plural(capacity, "Byzantine rank")
+    return f"{number}, wherever {'it is' if capacity == 1 else 'they are'}, in a single round"
 
 
-def _verdict_lines(honest: Sequence[Stand], plan: Plan) -> list[Line]:
-    if not honest:
+def _verdict_lines(honest_ranks: Sequence[Stand], plan: Plan) -> list[Line]:
+    """Return lines with the Byzantine neighbours of the honest ranks, and the verdict on the whole run."""
+    if not honest_ranks:
         return [Line("verdict", None, "no rank is honest")]
-    holds, words = verdict(honest, plan.screen.linear)
+    is_bounded, sentence = verdict(honest_ranks, plan.screen.linear)
     if plan.guarantee:
-        words = f"influence bounded at every honest rank: {plan.guarantee}"
-    elif holds:
-        words = f"influence not bounded over the run: {plan.weakness}"
-    rows = [f"{_describe_stand(one)}: {_name_ranks(ranks)}" for one, ranks in _group_alike(honest)]
+        sentence = f"influence bounded at every honest rank: {plan.guarantee}"
+    elif is_bounded:
+        sentence = f"influence not bounded over the run: {plan.weakness}"
+    rows = [f"{_describe_stand(counts)}: {_name_ranks(ranks)}" for counts, ranks in _group_alike(honest_ranks)]
     if len(rows) > 6:
         rows[6:] = [f"and {plural(len(rows) - 6, 'more group')} of ranks"]
-    shown = "\n".join(rows)
+    text = "\n".join(rows)
     return [
-        Line("byzantine_neighbours", [{**stand._asdict(), "bounded": stand.holds} for stand in honest], shown),
+        Line("byzantine_neighbours", [{**entry._asdict(), "bounded": entry.holds} for entry in honest_ranks], text),
         Line("bounded", bool(plan.guarantee), ""),
-        Line("verdict", words, words),
+        Line("verdict", sentence, sentence),
     ]
 
 

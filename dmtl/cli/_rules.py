@@ -1,7 +1,7 @@
-"""Which screens bring the honest ranks of this graph to agreement: the tables of ``dmtl check`` about it.
+"""The tables of ``dmtl check`` that show which screens bring the honest ranks of a graph to agreement.
 
-They are about mixing alone, without gradient steps. Agreement is the aim where all ranks have the same task. Where
-their tasks differ, what counts is that the influence of Byzantine ranks is bounded: ``_resilience`` reports it.
+They are about mixing alone, without gradient steps. Agreement is the aim if all ranks have the same task. If their
+tasks differ, the aim is to bound the influence of Byzantine ranks, on which ``_resilience`` reports.
 """
 
 from __future__ import annotations
@@ -35,71 +35,80 @@ __all__ = [
 ]
 
 WINDOW = 200
-"""rounds whose links are taken together where the graph changes"""
+"""The number of rounds whose links are united to examine a time-varying graph."""
 WORDS = ("guaranteed", "possible", "impossible", "not sought", "not proven")
-"""what is known of agreement"""
+"""The possible verdicts on agreement."""
 
 
 class ScreenVerdict(NamedTuple):
-    """What is known of one registered screen on one graph."""
+    """The verdict on one registered screen for one graph, with its reason in ``why``."""
 
     word: str
-    """one of ``WORDS``"""
+    """The verdict on agreement, which is one of ``WORDS``."""
     why: str
     bounded: bool
-    """whether it bounds the influence of b Byzantine neighbours at every honest rank"""
+    """Whether the screen bounds the influence of b Byzantine neighbours at every honest rank."""
     least_neighbours: int | None
-    """fewest neighbours it works with at that b; None if it cannot be made: a setting or a package is missing"""
+    """The fewest neighbours that the screen needs for this b, or None if a setting or a package is missing."""
 
 
 def agreement_sections(plan: Plan, b: int | None = None) -> dict[str, list[Line]]:
-    """Return the sections of ``dmtl check`` about agreement; ``b`` None: as many as --byzantine puts next to a rank."""
+    """Return the sections of ``dmtl check`` about agreement, by title.
+
+    ``b`` is the number of Byzantine neighbours of an honest rank. If it is None, it follows from ``--byzantine``.
+    """
     if plan.topology.size > DENSE:
-        unexamined = Line("b", None, f"not examined above {DENSE:,} ranks; check a smaller graph of this kind")
-        return {"agreement of honest ranks": [_aim_line(plan), unexamined], "agreement, screen by screen": []}
+        size_note = Line("b", None, f"not examined above {DENSE:,} ranks; check a smaller graph of this kind")
+        return {"agreement of honest ranks": [_aim_line(plan), size_note], "agreement, screen by screen": []}
     graph = make_honest_graph(plan, b)
-    known = [Line("b", None, "no rank is honest")] if graph is None else [_aim_line(plan), *_graph_lines(plan, graph)]
+    lines = [Line("b", None, "no rank is honest")] if graph is None else [_aim_line(plan), *_graph_lines(plan, graph)]
     return {
-        "agreement of honest ranks": known,
+        "agreement of honest ranks": lines,
         "agreement, screen by screen": [] if graph is None else _screen_lines(graph, plan.config.screen[-1]),
     }
 
 
 def _aim_line(plan: Plan) -> Line:
-    """Return whether agreement is the aim at all; what follows is true in either case."""
-    unscreened = Needs.UNSCREENED in plan.algorithm.needs
-    words = "yes: all ranks have the same task"
-    if unscreened:
-        words = f"no: {plan.config.algorithm['name']!r} asks no screen"
+    """Return a line on whether the run aims at agreement at all. The other lines are true in either case."""
+    is_unscreened = Needs.UNSCREENED in plan.algorithm.needs
+    answer = "yes: all ranks have the same task"
+    if is_unscreened:
+        answer = f"no: {plan.config.algorithm['name']!r} asks no screen"
     elif plan.several_tasks:
-        words = "no: ranks have different tasks, so bounded influence is what counts"
-    sought = not (unscreened or plan.several_tasks)
-    return Line("sought", sought, f"{words}\nwhat follows is about averaging alone, without gradient steps")
+        answer = "no: ranks have different tasks, so bounded influence is what counts"
+    is_agreement_sought = not (is_unscreened or plan.several_tasks)
+    return Line(
+        "sought", is_agreement_sought, f"{answer}\nwhat follows is about averaging alone, without gradient steps"
+    )
 
 
 def _graph_lines(plan: Plan, graph: HonestGraph) -> list[Line]:
-    where = "as they are placed" if graph.placed else "wherever they are"
-    lines = [Line("b", graph.b, f"at most {plural(graph.b, 'Byzantine neighbour')} of an honest rank, {where}")]
+    """Return lines with the properties of the graph that decide whether the honest ranks can agree."""
+    placement = "as they are placed" if graph.placed else "wherever they are"
+    lines = [Line("b", graph.b, f"at most {plural(graph.b, 'Byzantine neighbour')} of an honest rank, {placement}")]
     if plan.changing:
         rounds = _count_window(plan)
         lines.append(Line("window", rounds, f"all links that work in the first {plural(rounds, 'round')}"))
     reason = graph.hopeless()
-    joint = joint_robustness(graph.links, graph.b + 1)
+    joint_s = joint_robustness(graph.links, graph.b + 1)
     return [
         *lines,
         Line("least_neighbours", int(graph.neighbours.min()), _degree_words(graph)),
         Line("robustness", graph.robust._asdict(), _robust_words(graph)),
-        Line("joint_robustness", joint, _joint_words(graph.b, joint)),
+        Line("joint_robustness", joint_s, _joint_words(graph.b, joint_s)),
         _connectivity_line(graph),
         _mu_line(graph),
         Line("hopeless", reason, reason),
     ]
 
 
-def _screen_lines(graph: HonestGraph, given: Spec) -> list[Line]:
-    """Return a line for each registered screen, and lists of those of which the same holds."""
-    verdicts = {name: judge_screen(name, graph, given) for name in names("screen")}
-    made = {name: verdict for name, verdict in verdicts.items() if verdict.least_neighbours is not None}
+def _screen_lines(graph: HonestGraph, screen_spec: Spec) -> list[Line]:
+    """Return a line for each registered screen, followed by lists of the screens that share a finding.
+
+    ``screen_spec`` holds the settings of the screen that the run uses.
+    """
+    verdicts = {name: judge_screen(name, graph, screen_spec) for name in names("screen")}
+    usable_verdicts = {name: verdict for name, verdict in verdicts.items() if verdict.least_neighbours is not None}
     reason = graph.hopeless()
     lines = [
         Line(name, verdict._asdict(), "" if verdict.why in ("", reason) else f"{word}: {verdict.why}")
@@ -108,48 +117,57 @@ def _screen_lines(graph: HonestGraph, given: Spec) -> list[Line]:
         if verdict.word == word
     ]
     if reason:
-        lines.append(_list_line("impossible", [name for name in made if made[name].why == reason], reason))
-    not_proven = [name for name in made if not made[name].why]
-    bounded = [name for name in made if graph.b and made[name].bounded]
-    not_judged = [name for name in verdicts if name not in made]
+        lines.append(
+            _list_line("impossible", [name for name in usable_verdicts if usable_verdicts[name].why == reason], reason)
+        )
+    unproven_screens = [name for name in usable_verdicts if not usable_verdicts[name].why]
+    bounding_screens = [name for name in usable_verdicts if graph.b and usable_verdicts[name].bounded]
+    unjudged_screens = [name for name in verdicts if name not in usable_verdicts]
     budget = plural(graph.b, "Byzantine neighbour")
     return [
         *lines,
-        _list_line("not_proven", not_proven, "no theorem on agreement is known"),
-        _list_line("influence_bounded", bounded, f"at every honest rank, by a screen made for {budget}"),
-        _list_line("not_judged", not_judged, "a setting or a package is missing: --screen NAME:KEY=VALUE"),
+        _list_line("not_proven", unproven_screens, "no theorem on agreement is known"),
+        _list_line("influence_bounded", bounding_screens, f"at every honest rank, by a screen made for {budget}"),
+        _list_line("not_judged", unjudged_screens, "a setting or a package is missing: --screen NAME:KEY=VALUE"),
     ]
 
 
 def make_honest_graph(plan: Plan, b: int | None) -> HonestGraph | None:
-    """Return the graph of the honest ranks; None if no rank is honest.
+    """Return the graph of the honest ranks, or None if no rank is honest.
 
-    Without ``b`` it is the graph between the placed Byzantine ranks, and b the most of them next to an honest rank.
-    With ``b``, or if none are placed, any b neighbours of a rank may be Byzantine.
+    Without ``b``, the plan's Byzantine ranks are removed, and b is the largest number of them next to an honest rank.
+    With ``b``, or if the plan has no Byzantine ranks, any b neighbours of a rank may be Byzantine.
     """
-    byzantine = np.array(sorted(plan.byzantine) if b is None else [], dtype=np.int64)
+    byzantine_ranks = np.array(sorted(plan.byzantine) if b is None else [], dtype=np.int64)
     links = _unite_links(plan.changing, _count_window(plan)) if plan.changing else adjacency(plan.topology.graph)
-    honest = np.array([rank for rank in range(plan.topology.size) if rank not in byzantine], dtype=np.int64)
-    if not len(honest):
+    honest_ranks = np.array([rank for rank in range(plan.topology.size) if rank not in byzantine_ranks], dtype=np.int64)
+    if not len(honest_ranks):
         return None
-    most = int(links[np.ix_(honest, byzantine)].sum(axis=1).max()) if len(byzantine) else 1
+    default_b = int(links[np.ix_(honest_ranks, byzantine_ranks)].sum(axis=1).max()) if len(byzantine_ranks) else 1
     matrix = plan.topology.matrix
-    used = np.where(links, matrix, 0.0)[honest]
+    neighbour_weights = np.where(links, matrix, 0.0)[honest_ranks]
     return HonestGraph(
-        b=most if b is None else b,
-        placed=len(byzantine) > 0,
+        b=default_b if b is None else b,
+        placed=len(byzantine_ranks) > 0,
         static=plan.changing is None,
-        links=links[np.ix_(honest, honest)],
-        neighbours=links[honest].sum(axis=1),
-        weights=matrix[np.ix_(honest, honest)],
-        heaviest=used.max(axis=1),
-        even=bool(np.isclose(used, used.max(axis=1, keepdims=True), rtol=1e-9)[links[honest]].all()),
+        links=links[np.ix_(honest_ranks, honest_ranks)],
+        neighbours=links[honest_ranks].sum(axis=1),
+        weights=matrix[np.ix_(honest_ranks, honest_ranks)],
+        heaviest=neighbour_weights.max(axis=1),
+        even=bool(
+            np.isclose(neighbour_weights, neighbour_weights.max(axis=1, keepdims=True), rtol=1e-9)[
+                links[honest_ranks]
+            ].all()
+        ),
     )
 
 
-def judge_screen(name: str, graph: HonestGraph, given: Spec | None = None) -> ScreenVerdict:
-    """Return what is known of one registered screen with the b of the graph; ``given`` are settings of one of them."""
-    screen = _make_screen(name, graph.b, given if given and given["name"] == name else {})
+def judge_screen(name: str, graph: HonestGraph, screen_spec: Spec | None = None) -> ScreenVerdict:
+    """Return the verdict on the registered screen ``name``, configured for the b of the graph.
+
+    The settings in ``screen_spec`` are used only if they belong to the screen of that name.
+    """
+    screen = _make_screen(name, graph.b, screen_spec if screen_spec and screen_spec["name"] == name else {})
     if screen is None:
         return ScreenVerdict(WORDS[-1], "", False, None)
     verdict = graph.judge(screen) or (WORDS[-1], "")
@@ -158,20 +176,21 @@ def judge_screen(name: str, graph: HonestGraph, given: Spec | None = None) -> Sc
 
 
 def consensus_words(b: int, mu: float) -> str:
-    """Return what is known for all graphs with that mu_2 and b Byzantine neighbours, of rules with equal weights.
+    """Return whether agreement is "guaranteed", "possible" or "impossible" by the algebraic connectivity alone.
 
-    CS+ guarantees agreement if 4b < mu_2, and no rule does on all of them if 2b >= mu_2: Gaucher et al., 2025.
+    The verdict is about rules with equal weights, on all graphs with mu_2 = ``mu`` and ``b`` Byzantine neighbours. CS+
+    guarantees agreement if 4b < mu_2, and no rule does so on all such graphs if 2b >= mu_2 (Gaucher et al., 2025).
     """
     if b < mu / 4:
         return "guaranteed"
     return "impossible" if b >= mu / 2 else "possible"
 
 
-def _make_screen(name: str, b: int, given: Spec) -> Screen | None:
-    """Return a screen with the budget b, which is its setting b or f; None if it cannot be made."""
+def _make_screen(name: str, b: int, screen_spec: Spec) -> Screen | None:
+    """Return the named screen with its setting b or f set to the budget ``b``, or None if it cannot be built."""
     try:
         key = next((key for key in ("b", "f") if key in settings("screen", name)), None)
-        screen: Screen = make("screen", {**given, "name": name, **({key: b} if key else {})})
+        screen: Screen = make("screen", {**screen_spec, "name": name, **({key: b} if key else {})})
     except ConfigError:  # A package is not installed, or a setting has no default.
         return None
     return screen
@@ -181,45 +200,51 @@ def _count_window(plan: Plan) -> int:
     return max(1, min(plan.config.rounds, WINDOW))
 
 
-def _unite_links(changing: ChangingGraph, rounds: int) -> NDArray[np.bool_]:
-    """Return (n, n) whether rank i receives from rank j in some round of the window."""
-    used = np.zeros(len(changing.links), np.bool_)
+def _unite_links(changing_graph: ChangingGraph, rounds: int) -> NDArray[np.bool_]:
+    """Return a matrix (n, n) that says whether rank i receives from rank j in any of the first ``rounds``."""
+    is_used = np.zeros(len(changing_graph.links), np.bool_)
     for round in range(rounds):
-        used |= changing.active(round)
-    links = np.zeros((changing.size, changing.size), np.bool_)
-    source, target = changing.links[used].T
+        is_used |= changing_graph.active(round)
+    links = np.zeros((changing_graph.size, changing_graph.size), np.bool_)
+    source, target = changing_graph.links[is_used].T
     links[target, source] = True
-    return links if changing.directed else links | links.T
+    return links if changing_graph.directed else links | links.T
 
 
 def _degree_words(graph: HonestGraph) -> str:
-    least = int(graph.neighbours.min())
+    """Return the smallest number of neighbours in words, with the requirements of rules that it meets."""
+    min_degree = int(graph.neighbours.min())
     b = graph.b
-    needed = {"2b + 1": 2 * b + 1, "2b + 3": 2 * b + 3, "4b + 3": 4 * b + 3}
-    met = [text for text, number in needed.items() if least >= number]
-    return f"{least}, enough for rules that need {', '.join(met)}" if met else f"{least} < 2b + 1 = {2 * b + 1}"
+    requirements = {"2b + 1": 2 * b + 1, "2b + 3": 2 * b + 3, "4b + 3": 4 * b + 3}
+    met_requirements = [text for text, number in requirements.items() if min_degree >= number]
+    return (
+        f"{min_degree}, enough for rules that need {', '.join(met_requirements)}"
+        if met_requirements
+        else f"{min_degree} < 2b + 1 = {2 * b + 1}"
+    )
 
 
 def _robust_words(graph: HonestGraph) -> str:
     b = graph.b
     if graph.placed:
         return f"{graph.robust}; b + 1 = {b + 1} between honest ranks is needed, and is enough for trimming"
-    enough = f"2b + 1 = {2 * b + 1} is enough for trimming wherever the Byzantine ranks are"
-    return f"{graph.robust}; b + 1 = {b + 1} is needed, {enough}"
+    sufficient_condition = f"2b + 1 = {2 * b + 1} is enough for trimming wherever the Byzantine ranks are"
+    return f"{graph.robust}; b + 1 = {b + 1} is needed, {sufficient_condition}"
 
 
-def _joint_words(b: int, joint: int | None) -> str:
-    if joint is None:
+def _joint_words(b: int, s: int | None) -> str:
+    """Return a text on whether a graph that is (b + 1, ``s``)-robust suffices for W-MSR."""
+    if s is None:
         return "not computed above 20 ranks"
     if not b:
         return ""
-    enough = "enough" if joint > b else "not enough"
+    verdict = "enough" if s > b else "not enough"
     ranks = f"{plural(b, 'Byzantine rank')} in all, {'which sends' if b == 1 else 'each of which sends'}"
-    return f"({b + 1}, {joint}): {enough} for w-msr against {ranks} the same message to all neighbours"
+    return f"({b + 1}, {s}): {verdict} for w-msr against {ranks} the same message to all neighbours"
 
 
 def _connectivity_line(graph: HonestGraph) -> Line:
-    """Return the connectivity, and what remains of it after the worst loss of b ranks."""
+    """Return a line with the vertex connectivity, before and after the worst loss of b ranks."""
     number = graph.connectivity
     b = graph.b
     if number is None:
@@ -228,24 +253,26 @@ def _connectivity_line(graph: HonestGraph) -> Line:
         return Line("connectivity", {"honest": number}, f"{number} between honest ranks")
     if not b:
         return Line("connectivity", {"all": number, "after_b": number}, str(number))
-    left = connectivity(graph.links, b)
-    after = "the others stay connected" if left else "the others may fall apart"
-    text = f"{number}, and {left} after the worst loss of {plural(b, 'rank')}: {after}"
-    return Line("connectivity", {"all": number, "after_b": left}, text)
+    remainder = connectivity(graph.links, b)
+    outcome = "the others stay connected" if remainder else "the others may fall apart"
+    text = f"{number}, and {remainder} after the worst loss of {plural(b, 'rank')}: {outcome}"
+    return Line("connectivity", {"all": number, "after_b": remainder}, text)
 
 
 def _mu_line(graph: HonestGraph) -> Line:
+    """Return a line with the algebraic connectivity mu_2 of the honest ranks, and its meaning for agreement."""
     b = graph.b
     mu = graph.mu
-    word = consensus_words(b, mu)
-    why = {
+    verdict = consensus_words(b, mu)
+    reason = {
         "guaranteed": f"4b = {4 * b} < {mu:.3g}: enough for cs-plus with equal weights",
         "possible": f"2b = {2 * b} < {mu:.3g} <= 4b = {4 * b}: mu_2 alone is not known to be enough for any rule",
         "impossible": f"2b = {2 * b} >= {mu:.3g}: mu_2 alone is not enough for any rule",
-    }[word]
-    which = "of the honest ranks" if graph.placed else "of the honest ranks at least"
-    return Line("consensus", {"b": b, "mu_2": mu, "verdict": word}, f"mu_2 = {mu:.3g} {which}\n{why}")
+    }[verdict]
+    qualifier = "of the honest ranks" if graph.placed else "of the honest ranks at least"
+    return Line("consensus", {"b": b, "mu_2": mu, "verdict": verdict}, f"mu_2 = {mu:.3g} {qualifier}\n{reason}")
 
 
-def _list_line(key: str, screens: Sequence[str], what: str) -> Line:
-    return Line(key, list(screens), f"{', '.join(screens)}\n{what}" if screens else "")
+def _list_line(key: str, screens: Sequence[str], finding: str) -> Line:
+    """Return a line that lists screens with their common finding. Its text is empty if there are no screens."""
+    return Line(key, list(screens), f"{', '.join(screens)}\n{finding}" if screens else "")

@@ -1,4 +1,4 @@
-"""What a job asks of a cluster, and how to ask Slurm, PBS and LSF for it."""
+"""The resources that a job requests from a cluster, and the directives for them in Slurm, PBS and LSF."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["SCHEDULERS", "Job", "Scheduler", "seconds"]
 _NAME = re.compile(r"[\w.+:/@=,-]+")
 _CONSTRAINT = re.compile(r"[\w.+:/@=,<>!&|*()\[\]-]+")
 _REQUEUE = 99
-"""exit code after which LSF queues a job again"""
+"""The exit code after which LSF queues a job again."""
 _PBS_PRELUDE = r"""# Options that were given to qsub itself count, too.
 attribute() { qstat -f "$PBS_JOBID" 2> /dev/null | sed -z 's/\n\t//g' | sed -n "s/^ *$1 = //p"; }
 IFS=: read -r hours minutes rest < <(attribute Resource_List.walltime) &&
@@ -38,53 +38,54 @@ submit_again() {
 
 @dataclass(frozen=True)
 class Job:
-    """The job to submit; raises ConfigError for impossible values."""
+    """A job to submit to a cluster. Creating one with impossible values raises ConfigError."""
 
     ranks: int
     nodes: int = 1
     cores: int | None = None
-    """of each node; None: one for each rank"""
+    """The number of cores on each node, or None for one core per rank."""
     gpus: int | None = None
-    """of each node"""
+    """The number of GPUs on each node."""
     memory: str | None = None
-    """of each node, such as 8G"""
+    """The memory on each node, such as 8G."""
     time: str | None = None
-    """None: the limit of the queue"""
+    """The time limit in Slurm's notation, or None for the limit of the queue."""
     queue: str | None = None
     account: str | None = None
     qos: str | None = None
     constraint: str | None = None
-    """property that the nodes must have"""
+    """A property that the nodes must have."""
     array: int | None = None
-    """number of jobs that share a study"""
+    """The number of parts of a job array, which share a study or repeat a command."""
     modules: tuple[str, ...] = ()
     env: str | None = None
-    """environment of venv or conda with dmtl; None: the present one"""
+    """The venv or conda environment that has dmtl, or None for the current one."""
     container: str | None = None
-    """Apptainer image with dmtl, in place of an environment"""
+    """An Apptainer image with dmtl, which is used instead of an environment."""
     launcher: str | None = None
-    """command that starts the ranks; None: the mpirun of a module, else that beside dmtl, else that on PATH"""
+    """The command that starts the ranks. None means the mpirun of a module, else that next to dmtl, else that on PATH.
+    """
     job_name: str = "dmtl"
     warn_before: int = 180
-    """seconds between the signal and the time limit; Slurm may send it a minute early"""
+    """The seconds between the warning signal and the time limit. Slurm may send the signal a minute early."""
     directives: tuple[str, ...] = ()
-    """further options of the scheduler, as they follow its prefix"""
+    """Further options of the scheduler, written without the prefix of a directive."""
     array_limit: int = 1000
-    """most jobs of an array; by default Slurm and LSF allow no more"""
+    """The maximum number of jobs in an array. By default, Slurm and LSF allow no more than 1000."""
     throttle: int | None = None
-    """most jobs of an array that run at a time"""
+    """The maximum number of jobs of an array that run at the same time."""
     restarts: int | None = None
-    """how often the job of a command is queued again"""
+    """The maximum number of times that the job of another program than dmtl is queued again."""
 
     def __post_init__(self) -> None:
-        counts = dict.fromkeys(("nodes", "ranks", "cores", "gpus", "warn_before", "throttle"), 1)
-        for key, least in (counts | {"array": 2, "array_limit": 2, "restarts": 0}).items():
+        minima = dict.fromkeys(("nodes", "ranks", "cores", "gpus", "warn_before", "throttle"), 1)
+        for key, minimum in (minima | {"array": 2, "array_limit": 2, "restarts": 0}).items():
             value = getattr(self, key)
-            if value is not None and value < least:
-                raise ConfigError(f"--{key.replace('_', '-')} is {value}. It must be at least {least}.")
-        if self.nodes > (needed := -(-self.ranks // self.each)):
+            if value is not None and value < minimum:
+                raise ConfigError(f"--{key.replace('_', '-')} is {value}. It must be at least {minimum}.")
+        if self.nodes > (needed_nodes := -(-self.ranks // self.each)):
             raise ConfigError(
-                f"--nodes {self.nodes} is too many: {self.ranks} ranks fill {needed} with {self.each} on each."
+                f"--nodes {self.nodes} is too many: {self.ranks} ranks fill {needed_nodes} with {self.each} on each."
             )
         if self.memory is not None and not re.fullmatch(r"[1-9]\d*[MGT]", self.memory):
             raise ConfigError(f"--memory is {self.memory!r}. Write megabytes, gigabytes or terabytes: 500M, 8G or 1T.")
@@ -114,67 +115,74 @@ class Job:
 
     @property
     def each(self) -> int:
-        """Return the number of ranks on a node; the last node may have fewer."""
+        """The number of ranks on a node. The last node may have fewer."""
         return -(-self.ranks // self.nodes)
 
     @property
     def slots(self) -> int:
-        """Return the number of ranks on a node for which there are cores."""
+        """The number of ranks on a node for which there are cores."""
         return min(self.each, self.cores or self.each)
 
     @property
     def threads(self) -> int:
-        """Return the number of cores for each rank; 1 if ranks share them."""
+        """The number of cores for each rank, or 1 if ranks share cores."""
         return (self.cores or self.each) // self.slots
 
     @property
     def program(self) -> Path:
-        """Return the path of the dmtl that the job runs."""
+        """The path of the dmtl executable that the job runs."""
         return Path(self.env or sys.prefix).absolute() / "bin" / "dmtl"
 
     @property
     def jobs(self) -> int:
-        """Return the number of jobs in the array; 1 without one."""
+        """The number of jobs in the array, or 1 if there is no array."""
         return min(self.array or 1, self.array_limit)
 
     @property
     def indices(self) -> str | None:
-        """Return the indices of the array with its throttle, as Slurm and PBS write them."""
+        """The index range of the array with its throttle, in the notation of Slurm and PBS, or None."""
         return f"1-{self.jobs}{f'%{self.throttle}' if self.throttle else ''}" if self.array else None
 
     def start(self, command: Sequence[str] = (), around: str = "", alone: bool = False) -> str:
-        """Return the line that starts a ``command`` on all ranks, by default dmtl; ``alone``: one process without MPI.
+        """Return the shell line that starts a ``command``, by default dmtl, on all ranks.
 
-        ``around`` stands between the launcher and the command.
+        ``around`` is inserted between the launcher and the command. With ``alone`` the line starts one process without
+        MPI.
         """
         if self.container is None:
-            box = ""
+            container_prefix = ""
             environment = f'env PATH={shlex.quote(str(self.program.parent))}:"$PATH" '
             words = environment + shlex.join(command) if command else shlex.quote(str(self.program))
         else:
             options = ["--nv"] if self.gpus else []
-            box = shlex.join(["apptainer", "exec", *options, str(Path(self.container).resolve())])
+            container_prefix = shlex.join(["apptainer", "exec", *options, str(Path(self.container).resolve())])
             words = shlex.join(command or ["dmtl"])
         ranks = f"-n {self.ranks}"
-        parts = [box, "mpirun", ranks, around] if self.inside else [self._launcher, ranks, around, box]
-        return " ".join(filter(None, [*([box] if alone else parts), words]))
+        parts = (
+            [container_prefix, "mpirun", ranks, around]
+            if self.inside
+            else [self._launcher, ranks, around, container_prefix]
+        )
+        return " ".join(filter(None, [*([container_prefix] if alone else parts), words]))
 
     @property
     def chooses_mpi(self) -> bool:
-        """Return whether only the job can know its mpirun: the environment has one, and a module may have another."""
+        """Whether the job must find its mpirun when it starts, since a module may override that of the environment."""
         return bool(self.modules) and not (self.launcher or self.container) and self._beside.exists()
 
     @property
     def _beside(self) -> Path:
+        """The path at which the environment would have an mpirun, next to dmtl."""
         return self.program.with_name("mpirun")
 
     @property
     def inside(self) -> bool:
-        """Return whether the mpirun of the image starts the ranks: on one node it needs no other MPI."""
+        """Whether the container's mpirun starts the ranks, which on a single node needs no MPI outside the image."""
         return self.container is not None and self.nodes == 1 and self.launcher is None
 
     @property
     def _launcher(self) -> str:
+        """The shell command of the launcher, without the number of ranks."""
         if self.chooses_mpi:
             return '"$mpirun"'
         if not (self.launcher or "").strip():
@@ -194,29 +202,29 @@ class Job:
 
 @dataclass(frozen=True)
 class Scheduler:
-    """How a scheduler is asked for a job."""
+    """The commands, variables and directives of one batch scheduler."""
 
     name: str
     submit: str
-    """command that submits a script"""
+    """The command that submits a script."""
     index: str
-    """variable with the number of a job of an array, from 1"""
+    """The environment variable with the index of a job in its array, counted from 1."""
     again: str
-    """command of a script that queues its job again"""
+    """The command by which a script queues its own job again."""
     warns: bool
-    """whether it sends USR1 before the time limit"""
+    """Whether the scheduler sends USR1 before the time limit."""
     directives: Callable[[Job, bool], list[str]]
-    """the first lines of a script; the flag says whether the job resumes by itself"""
+    """The function that returns the directives of a job. Its flag says whether the job resumes by itself."""
     prefix: str
-    """of a directive"""
+    """The prefix of a directive, such as #SBATCH."""
     reserved: Mapping[str, str]
-    """pattern of a directive on which the script depends -> the option of dmtl that writes it"""
+    """The patterns of the directives on which the script depends, each with the option of dmtl that writes it."""
     shares: bool = True
-    """whether a job may see cores of a node that belong to others"""
+    """Whether a job may see cores of a node that belong to other jobs."""
     hosts: str = ""
-    """variable with a file of the job's nodes, if many builds of Open MPI do not know the scheduler"""
+    """The variable that names the file of the job's nodes. It is set if many builds of Open MPI lack this scheduler."""
     prelude: str = ""
-    """lines that ``again`` needs; they may correct ``$limit``, the seconds of the job"""
+    """The shell lines that ``again`` needs. They may correct ``$limit``, the job's time limit in seconds."""
 
     def further(self, job: Job) -> list[str]:
         """Return the directives of the user; raise ConfigError for one that would break the script."""
@@ -228,18 +236,18 @@ class Scheduler:
 
 
 def seconds(time: str) -> int:
-    """Return the seconds of a time in Slurm's notation: M, M:S, H:M:S, D-H, D-H:M or D-H:M:S; raise ConfigError."""
+    """Convert a time in Slurm's notation (M, M:S, H:M:S, D-H, D-H:M or D-H:M:S) to seconds, or raise ConfigError."""
     match = re.fullmatch(r"(?:(\d+)-)?(\d+)(?::(\d+))?(?::(\d+))?", time)
     if not match:
         raise ConfigError(f"--time is {time!r}. Write hours:minutes:seconds, 02:00:00, or days-hours, 1-12.")
     days, *parts = match.groups()
-    given = [int(part) for part in parts if part]
-    units = (3600, 60, 1) if days or len(given) == 3 else (60, 1)
-    return int(days or 0) * 86400 + sum(part * unit for part, unit in zip(given, units, strict=False))
+    numbers = [int(part) for part in parts if part]
+    units = (3600, 60, 1) if days or len(numbers) == 3 else (60, 1)
+    return int(days or 0) * 86400 + sum(part * unit for part, unit in zip(numbers, units, strict=False))
 
 
 def _slurm(job: Job, resumes: bool) -> list[str]:
-    asked = {
+    options = {
         "job-name": job.job_name,
         "time": job.time,
         "partition": job.queue,
@@ -255,52 +263,56 @@ def _slurm(job: Job, resumes: bool) -> list[str]:
         "output": "%x-%A-%a.out" if job.array else "%x-%j.out",
         "signal": f"B:USR1@{job.warn_before}" if resumes else None,
     }
-    given = [f"#SBATCH --{key}={value}" for key, value in asked.items() if value is not None]
-    return [*given, "#SBATCH --open-mode=append", "#SBATCH --requeue"]
+    lines = [f"#SBATCH --{key}={value}" for key, value in options.items() if value is not None]
+    return [*lines, "#SBATCH --open-mode=append", "#SBATCH --requeue"]
 
 
 def _pbs(job: Job, resumes: bool) -> list[str]:
-    node = {"ngpus": job.gpus, "mem": job.memory and f"{job.memory.lower()}b"}
+    node_resources = {"ngpus": job.gpus, "mem": job.memory and f"{job.memory.lower()}b"}
     chunk = [f"select={job.nodes}:ncpus={job.slots * job.threads}:mpiprocs={job.slots}"]
-    chunk += [f"{key}={value}" for key, value in node.items() if value is not None]
+    chunk += [f"{key}={value}" for key, value in node_resources.items() if value is not None]
     if job.constraint:
         chunk.append(job.constraint if "=" in job.constraint else f"{job.constraint}=True")
-    minutes, rest = divmod(seconds(job.time or "0"), 60)
-    asked = {
+    minutes, extra_seconds = divmod(seconds(job.time or "0"), 60)
+    options = {
         "N": job.job_name,
         "q": job.queue,
         "A": job.account,
         "J": job.indices,
-        "l": job.time and f"walltime={minutes // 60}:{minutes % 60:02}:{rest:02}",
+        "l": job.time and f"walltime={minutes // 60}:{minutes % 60:02}:{extra_seconds:02}",
         "j": "oe",
         "r": "y",
     }
-    given = [f"#PBS -{key} {value}" for key, value in asked.items() if value is not None]
-    given.append(f"#PBS -l {':'.join(chunk)}")
-    return [*given, "#PBS -l place=scatter"] if job.nodes > 1 else given
+    lines = [f"#PBS -{key} {value}" for key, value in options.items() if value is not None]
+    lines.append(f"#PBS -l {':'.join(chunk)}")
+    return [*lines, "#PBS -l place=scatter"] if job.nodes > 1 else lines
 
 
 def _lsf(job: Job, resumes: bool) -> list[str]:
     minutes = -(-seconds(job.time or "0") // 60)
-    each = job.slots * job.threads
+    cores_per_node = job.slots * job.threads
     throttle = f"%{job.throttle}" if job.throttle else ""
-    asked = {
+    options = {
         "J": f'"{job.job_name}[1-{job.jobs}]{throttle}"' if job.array else job.job_name,
         "W": job.time and f"{minutes // 60}:{minutes % 60:02}",
         "q": job.queue,
         "P": job.account,
-        "n": each * job.nodes,
+        "n": cores_per_node * job.nodes,
         "gpu": job.gpus and f'"num={job.gpus}"',
         "o": f"{job.job_name}-%J{'-%I' if job.array else ''}.out",
         "Q": _REQUEUE if resumes else None,
     }
-    needs = {
+    requirements = {
         "select": job.constraint,
         "rusage": job.memory and f"mem={job.memory}B/host",
-        "span": f"ptile={each}",
+        "span": f"ptile={cores_per_node}",
     }
-    given = [f"#BSUB -{key} {value}" for key, value in asked.items() if value is not None]
-    return [*given, *(f'#BSUB -R "{key}[{value}]"' for key, value in needs.items() if value is not None), "#BSUB -r"]
+    lines = [f"#BSUB -{key} {value}" for key, value in options.items() if value is not None]
+    return [
+        *lines,
+        *(f'#BSUB -R "{key}[{value}]"' for key, value in requirements.items() if value is not None),
+        "#BSUB -r",
+    ]
 
 
 SCHEDULERS = {
@@ -321,4 +333,4 @@ SCHEDULERS = {
         hosts="LSB_DJOB_HOSTFILE",
     ),
 }
-"""command of dmtl -> the scheduler"""
+"""The schedulers by the name of their dmtl command."""

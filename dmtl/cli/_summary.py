@@ -1,4 +1,4 @@
-"""``dmtl summary``."""
+"""``dmtl summary``: prints the effects of a finished run, and the tasks that do not fit."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def print_summary(folder: str, as_json: bool, all_tasks: bool) -> None:
     """Print the summary of the run in a folder."""
     summary = Trained(Path(folder)).summary()
     if as_json:
-        shown = summary if all_tasks else keep_ranked_effects(summary)
-        print(msgspec.json.format(msgspec.json.encode(shown), indent=2).decode())
+        json_summary = summary if all_tasks else keep_ranked_effects(summary)
+        print(msgspec.json.format(msgspec.json.encode(json_summary), indent=2).decode())
     else:
         print(format_summary(summary, all_tasks))

@@ -3,16 +3,17 @@
 Theory of operation
 -------------------
 A launcher cannot be relied on to pass a signal on: Intel's mpirun dies of SIGUSR1 and leaves its ranks running. So the
-launcher gets no signal. Each rank begins as a shell that leaves a watcher behind and then becomes the command, with the
-same process number. To stop the ranks the script writes a time into a file, and each watcher sends SIGUSR1 at that
-time. It is a time, because watchers look at different moments, and a rank that is signalled a second before the others
-takes itself for the only one. The file exists from the start, because NFS remembers for a minute that one is missing.
+launcher gets no signal. Each rank begins as a shell that starts a watcher in the background and then executes the
+command, under the same process ID. To stop the ranks the script writes a time into a file, and each watcher sends
+SIGUSR1 at that time. A common time is needed because the watchers poll at different moments, and a rank that is
+signalled a second before the others assumes that it is the only one. The file exists from the start, because NFS
+remembers for a minute that one is missing.
 
-The signal goes to the topmost processes of a rank that handle it, so a shell script may stand around the program. If
+The signal goes to the topmost processes of a rank that handle it, so a shell script may wrap the program. If
 none does for ten seconds, the rank gets it anyway, and ends. A rank that runs on is killed while there is still time to
 queue the job again: MPICH and Intel MPI handle the signal in every process, and do nothing that would end it.
 
-A watcher keeps no descriptor of the rank, for which the launcher would wait, and is no child of it.
+A watcher is not a child of its rank, and closes the rank's file descriptors, for which the launcher would wait.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ from dmtl.cli._schedulers import Job, Scheduler, seconds
 __all__ = ["RANK", "run_until_stopped"]
 
 RANK = 'bash -c "$rank" rank "$stop"'
-"""what stands between the launcher and the command"""
+"""The wrapper between the launcher and the command, which starts the watcher of a rank."""
 LOOKS = 500
-"""times in a second that all watchers together may read the file"""
+"""The number of times per second that all watchers together may read the stop file."""
 LEAST_GRACE = 10
-"""seconds that a rank has to save, however late the warning"""
+"""The minimum time that a rank gets to save its checkpoint, however late the warning comes."""
 
 _WATCHER = r"""# Not every launcher passes signals on. A watcher sends each rank USR1 at the time in the file $stop.
 handlers() {{
@@ -76,14 +77,17 @@ trap '' USR1 TERM INT
 """
 
 
-def run_until_stopped(scheduler: Scheduler, job: Job, start: str, variables: Sequence[str]) -> str:
-    """Return lines that run ``start``, a command with ``RANK`` in it; its ranks get these ``variables`` on all nodes.
+def run_until_stopped(scheduler: Scheduler, job: Job, command: str, variables: Sequence[str]) -> str:
+    """Return the shell lines that run the command ``command``, and stop its ranks before the time limit.
 
-    Afterwards ``$code`` is its exit code, and ``$warned`` and ``$cancelled`` say why it was stopped.
+    The command must contain ``RANK``. Its ranks get the environment ``variables`` on all nodes. Afterwards ``$code`` is
+    its exit code, and ``$warned`` and ``$cancelled`` say why it was stopped.
     """
-    look = round(max(0.5, min(job.ranks / LOOKS, job.warn_before / 6)), 1)
-    grace = max(LEAST_GRACE, round(job.warn_before * 5 / 6 - look))
-    text = _WATCHER.format(look=look, ahead=round(1000 * (look + 0.5)), grace=grace, variables=" ".join(variables))
+    poll_seconds = round(max(0.5, min(job.ranks / LOOKS, job.warn_before / 6)), 1)
+    grace_seconds = max(LEAST_GRACE, round(job.warn_before * 5 / 6 - poll_seconds))
+    text = _WATCHER.format(
+        look=poll_seconds, ahead=round(1000 * (poll_seconds + 0.5)), grace=grace_seconds, variables=" ".join(variables)
+    )
     if not scheduler.warns:
         text += f"limit={seconds(job.time or '')}\n{scheduler.prelude}{_TIMER.format(before=job.warn_before)}"
-    return f"{text}\n{_WAIT.format(start=start)}"
+    return f"{text}\n{_WAIT.format(start=command)}"

@@ -1,9 +1,9 @@
-"""Whose code a command runs.
+"""Decides whether a command may run the code that a configuration names.
 
 A configuration may name code, which then has all rights of the user. Code that the user names on the command line is
-run, and so is that of a settings file which belongs to the user and lies in no run folder. What a stored run names
-passes through ``admit_stored_code``. All other code needs ``--trust-code``, or a yes at a terminal. Under MPI nobody is
-asked, because the other ranks would wait; all ranks compare what they decided.
+run, and so is that of a settings file which belongs to the user and lies in no run folder. Code that a stored run names
+passes through ``admit_stored_code``. All other code needs ``--trust-code``, or a yes at a terminal. Under MPI the user
+is not asked, because the other ranks would wait, and all ranks compare their decisions.
 """
 
 from __future__ import annotations
@@ -25,19 +25,25 @@ __all__ = ["Trust"]
 
 
 class Trust:
-    """Called with each import path before its code is run; raises ConsentError to prevent that."""
+    """A check that is called with each import path before its code runs, and raises ConsentError to prevent that."""
 
     def __init__(
-        self, files: Collection[Path], typed: Sequence[str], granted: bool, quiet: bool, resumed: Path | None = None
+        self,
+        files: Collection[Path],
+        typed_values: Sequence[str],
+        has_consent: bool,
+        quiet: bool,
+        resumed_config: Path | None = None,
     ) -> None:
-        """``files`` have the settings, and ``typed`` is what overrides them; ``granted``: --trust-code was given.
+        """Prepare the check for the settings in ``files``, which the command-line values ``typed_values`` override.
 
-        ``resumed`` is the configuration of the run that goes on.
+        ``has_consent`` says whether --trust-code was given. ``resumed_config`` is the configuration file of the run
+        that is resumed.
         """
-        self._files = [*files, resumed] if resumed else files
-        self._resumed = resumed
-        self._typed = {part for text in typed for part in re.split(r"[,=+()\s'\"]+", text)}
-        self._granted = granted
+        self._files = [*files, resumed_config] if resumed_config else files
+        self._resumed = resumed_config
+        self._typed = {part for text in typed_values for part in re.split(r"[,=+()\s'\"]+", text)}
+        self._granted = has_consent
         self._quiet = quiet
         self._known: set[str] = set()
 
@@ -65,9 +71,11 @@ class Trust:
         self._accept(import_path, source)
 
     def _is_accepted(self, import_path: str) -> bool:
+        """Return whether the code was accepted earlier, or was named on the command line."""
         return import_path in self._known or any(f"{part}:".startswith(f"{import_path}:") for part in self._typed)
 
     def _accept(self, import_path: str, source: str) -> None:
+        """Record the code as accepted. The first time, rank 0 prints a notice that ``source`` names it."""
         if import_path not in self._known and not self._quiet and launcher().rank == 0:
             say(f"runs the code {_describe_code(import_path)}, which {source} names")
         self._known.add(import_path)
@@ -81,12 +89,13 @@ def _belongs_to_user(file: Path) -> bool:
 
 
 def _describe_code(import_path: str) -> str:
+    """Return the module or file of an import path for a message, with the owner of a file."""
     module = import_path.rpartition(":")[0]
     return visible(f"{module}{_describe_owner(module)}")
 
 
 def _describe_owner(module: str) -> str:
-    """Return the owner of a file of code, for a message."""
+    """Return " of USER" with the owner of a Python file, or an empty string if there is no such file or user."""
     try:
         return f" of {Path(module).owner()}" if module.endswith(".py") else ""
     except (OSError, KeyError, ValueError):  # There is no such file, or its user has no name.
@@ -94,7 +103,7 @@ def _describe_owner(module: str) -> str:
 
 
 def _confirm(sentence: str) -> bool:
-    """Ask at a terminal."""
+    """Ask the user whether to run the code, and return the answer. It is False under MPI or without a terminal."""
     if launcher().parallel or not (sys.stdin.isatty() and sys.stderr.isatty()):
         return False
     return click.confirm(f"dmtl: {sentence} Run it, with all your rights?", err=True)

@@ -5,10 +5,10 @@ Theory of operation
 A run is one job on many ranks. Before its time limit all ranks save a checkpoint, and the script queues its job again,
 but only after a new checkpoint, so that a faulty job does not use up the allocation. A fit is such a run, which ``dmtl
 fit`` begins and ``dmtl run --resume`` continues. A study is many small runs, which the jobs of an array, the ranks of a
-job, or both share. It needs no checkpoints: what is done is never computed again.
+job, or both share. It needs no checkpoints, because a finished run is never computed again.
 
-Of another command the script knows no checkpoints. It stops the command in the same way, and queues it again only after
-such a stop, a bounded number of times.
+The script cannot see the checkpoints of any other command. It stops the command in the same way, and queues it again
+only after such a stop, a bounded number of times.
 """
 
 from __future__ import annotations
@@ -42,20 +42,22 @@ from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, check
 __all__ = ["print_script"]
 
 CHECKPOINTS = 20
-"""default number per run: a lost node costs at most a twentieth of the rounds"""
+"""The default number of checkpoints per run, with which a lost node costs at most a twentieth of the rounds."""
 
 LEAST_FIT_ROUNDS = 10
-"""between the checkpoints of a fit: the few rounds of the mixed model take less time than saving each would"""
+"""The minimum number of rounds between a fit's checkpoints. The mixed model's few rounds are faster than saving each.
+"""
 
 FIT_CORES = 8
-"""default processes of a fit on each node: a table may have thousands of tasks"""
+"""The default number of processes of a fit on each node. One per task is too many for a table with thousands of tasks.
+"""
 
 RESTARTS = 10
-"""default number of times that a command is queued again"""
+"""The default number of times that a command is queued again."""
 
 _THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 _VARIABLES = (*_THREADS, "MPI4PY_LIBMPI")
-"""what ranks need on all nodes; Open MPI does not pass the environment on where it starts them by ssh"""
+"""The variables that ranks need on all nodes. Open MPI does not forward the environment when it starts ranks by ssh."""
 _LAUNCHERS = ("mpirun", "mpiexec", "mpiexec.hydra", "srun", "aprun", "jsrun", "torchrun")
 
 _SITE_MPI = """\
@@ -124,24 +126,24 @@ def print_script(
 ) -> None:
     """Print the script, or write it into a file.
 
-    ``name`` is that of the scheduler, ``arguments`` are options of ``dmtl run``, or begin with one of the
+    ``name`` is the name of the scheduler. ``arguments`` are options of ``dmtl run``, or begin with one of the
     ``commands`` or with another program.
 
     Raises ConfigError or CompatibilityError for settings that cannot run, ResultsError if a file cannot be written.
     """
     out = options.pop("out")
-    for dmtl in (["dmtl"], ["python", "-m", "dmtl"], ["python3", "-m", "dmtl"]):
-        if any(list(arguments[: len(dmtl) + 1]) == [*dmtl, known] for known in commands):
-            arguments = arguments[len(dmtl) :]
-    command, *rest = arguments if arguments and not arguments[0].startswith("-") else ("run", *arguments)
+    for prefix in (["dmtl"], ["python", "-m", "dmtl"], ["python3", "-m", "dmtl"]):
+        if any(list(arguments[: len(prefix) + 1]) == [*prefix, command_name] for command_name in commands):
+            arguments = arguments[len(prefix) :]
+    command, *command_arguments = arguments if arguments and not arguments[0].startswith("-") else ("run", *arguments)
     if command not in commands:
         text = _script_of_command(SCHEDULERS[name], options, arguments)
     elif options["restarts"] is not None:
         raise ConfigError(f"--restarts is for other commands: dmtl knows how far its {command} has come. Leave it out.")
     else:
-        given = commands[command].make_context(f"dmtl {command}", list(rest)).params
-        write_script = {"fit": _script_of_fit, "run": _script_of_run, "study": _script_of_study}[command]
-        text = write_script(SCHEDULERS[name], options, given, rest)
+        flags = commands[command].make_context(f"dmtl {command}", list(command_arguments)).params
+        build_script = {"fit": _script_of_fit, "run": _script_of_run, "study": _script_of_study}[command]
+        text = build_script(SCHEDULERS[name], options, flags, command_arguments)
     if out is None:
         click.echo(text, nl=False)
         return
@@ -150,45 +152,45 @@ def print_script(
 
 
 def _script_of_run(
-    scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any], arguments: Sequence[str]
+    scheduler: Scheduler, options: dict[str, Any], flags: dict[str, Any], arguments: Sequence[str]
 ) -> str:
     """Return the script of a run that is queued again until it has ended."""
-    if given.pop("resume"):
+    if flags.pop("resume"):
         raise ConfigError("the job resumes by itself if its results folder has a run. Leave out --resume.")
-    raw = reader({key: value for key, value in given.items() if key not in ("quiet", "print_config")})()
-    config, ranks = _check_config(raw, options["ranks"] or 0)
-    if "out" not in raw:
+    settings = reader({key: value for key, value in flags.items() if key not in ("quiet", "print_config")})()
+    config, ranks = _check_config(settings, options["ranks"] or 0)
+    if "out" not in settings:
         arguments = [*arguments, "--out", str(run_folder(config))]
-    if "checkpoint_every" not in raw:
+    if "checkpoint_every" not in settings:
         arguments = [*arguments, "--checkpoint-every", str(max(1, config.rounds // CHECKPOINTS))]
     return _script_that_resumes(scheduler, Job(**{**options, "ranks": ranks}), config, "run", arguments)
 
 
 @entry_point("fit")
 def _script_of_fit(
-    scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any], arguments: Sequence[str]
+    scheduler: Scheduler, options: dict[str, Any], flags: dict[str, Any], arguments: Sequence[str]
 ) -> str:
     """Return the script of a fit that is queued again until it has ended."""
     from dmtl.api._fitting.runs import read_run_settings
     from dmtl.cli._commands.models import split_fit_flags
     from dmtl.cli._fit import make_request  # Other scripts need not load the code of fits.
 
-    if given["finished"]:
+    if flags["finished"]:
         raise ConfigError("fit --from runs in one process, and needs no MPI job. Run it directly.")
-    flags = {key: value for key, value in given.items() if key not in ("finished", "quiet")}
-    request = make_request(*split_fit_flags(**flags))
+    fit_flags = {key: value for key, value in flags.items() if key not in ("finished", "quiet")}
+    request = make_request(*split_fit_flags(**fit_flags))
     settings = read_run_settings(request)
     processes = options["ranks"] or 0
     if "{rank}" in request.data:
         settings.setdefault("ranks", processes)
     _check_resumable(request.configure(settings), processes)
-    planned = request.plan(settings, None)
-    tasks = planned.topology.size
+    fit_plan = request.plan(settings, None)
+    tasks = fit_plan.topology.size
     if processes > tasks:
         raise ConfigError(f"--ranks is {processes}, and the table has only {plural(tasks, 'task')}. Lower it.")
     processes = processes or min(tasks, options["nodes"] * (options["cores"] or FIT_CORES))
-    check(planned, [MPI, SEVERAL_TASKS] if processes < tasks else [MPI])
-    config = planned.config
+    check(fit_plan, [MPI, SEVERAL_TASKS] if processes < tasks else [MPI])
+    config = fit_plan.config
     _check_folder(config)
     if "out" not in settings:
         arguments = [*arguments, "--out", str(run_folder(config))]
@@ -200,11 +202,11 @@ def _script_of_fit(
 
 
 def _script_that_resumes(scheduler: Scheduler, job: Job, config: Config, command: str, arguments: Sequence[str]) -> str:
-    """Return the script that begins a run by a ``command`` of dmtl, or resumes it."""
+    """Return the script that starts a run with the dmtl ``command``, or resumes the run if its folder has one."""
     if job.array:
         raise ConfigError("--array divides a study, and this is one run. Write 'study' after the --, or leave it out.")
     _check_time(scheduler, job)
-    about = [
+    comments = [
         f"# {plural(job.ranks, 'rank')} on {plural(job.nodes, 'node')}. At its time limit or if a node is lost, the "
         "job",
         "# is queued again and resumes from its last checkpoint. A cancelled job resumes when submitted again.",
@@ -221,7 +223,7 @@ def _script_that_resumes(scheduler: Scheduler, job: Job, config: Config, command
         summary=summary if command == "fit" else "",
         again=scheduler.again,
     )
-    return "\n".join([*_make_head(scheduler, job, about, resumes=True), body])
+    return "\n".join([*_make_head(scheduler, job, comments, resumes=True), body])
 
 
 def _script_of_command(scheduler: Scheduler, options: dict[str, Any], command: Sequence[str]) -> str:
@@ -234,20 +236,22 @@ def _script_of_command(scheduler: Scheduler, options: dict[str, Any], command: S
     if job.array:
         if job.restarts is not None:
             raise ConfigError("the jobs of an array are not queued again. Leave out --restarts.")
-        about = [f"# {size}, once for each ${scheduler.index} from 1 to {job.array}."]
+        comments = [f"# {size}, once for each ${scheduler.index} from 1 to {job.array}."]
         body = _ARRAY.format(index=scheduler.index, jobs=job.jobs, array=job.array, start=job.start(command))
-        return "\n".join([*_make_head(scheduler, job, about, resumes=False), body])
+        return "\n".join([*_make_head(scheduler, job, comments, resumes=False), body])
     _check_time(scheduler, job)
     restarts = RESTARTS if job.restarts is None else job.restarts
-    about = [
+    comments = [
         f"# {size}. Before its time limit every rank gets USR1, and the job is queued again, up to",
         f"# {restarts} times. The command is started as before, so it has to find its last checkpoint by itself.",
     ]
-    start = job.start(command, RANK)
-    count = f".dmtl-restarts.{hashlib.sha256(os.fsencode(start)).hexdigest()[:12]}"
-    run = run_until_stopped(scheduler, job, start, _VARIABLES)
-    body = _COMMAND.format(run=run, count=f'"${{stop%/*}}/{count}"', restarts=restarts, again=scheduler.again)
-    return "\n".join([*_make_head(scheduler, job, about, resumes=True), body])
+    start_command = job.start(command, RANK)
+    counter_file = f".dmtl-restarts.{hashlib.sha256(os.fsencode(start_command)).hexdigest()[:12]}"
+    run_lines = run_until_stopped(scheduler, job, start_command, _VARIABLES)
+    body = _COMMAND.format(
+        run=run_lines, count=f'"${{stop%/*}}/{counter_file}"', restarts=restarts, again=scheduler.again
+    )
+    return "\n".join([*_make_head(scheduler, job, comments, resumes=True), body])
 
 
 def _check_command(job: Job, command: Sequence[str]) -> None:
@@ -260,8 +264,10 @@ def _check_command(job: Job, command: Sequence[str]) -> None:
             f"after the --, and perhaps --launcher before it."
         )
     path = os.pathsep.join([str(job.program.parent), os.environ.get("PATH", os.defpath)])
-    elsewhere = job.container or (job.modules and not Path(program).is_file())  # Only the job will see it.
-    if not (elsewhere or shutil.which(program, path=path)):
+    is_visible_to_job_only = job.container or (
+        job.modules and not Path(program).is_file()
+    )  # Only the job has the program.
+    if not (is_visible_to_job_only or shutil.which(program, path=path)):
         raise ConfigError(
             f"a job starts 'fit', 'run', 'study' or a program, and {program!r} is neither. Write one after the --, "
             f"such as: python {program if program.endswith('.py') else 'train.py'}"
@@ -283,59 +289,61 @@ def _check_time(scheduler: Scheduler, job: Job) -> None:
 
 
 def _script_of_study(
-    scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any], arguments: Sequence[str]
+    scheduler: Scheduler, options: dict[str, Any], flags: dict[str, Any], arguments: Sequence[str]
 ) -> str:
     """Return the script of a study that the jobs of an array and their ranks share."""
-    part, jobs, dry, _, _ = (given.pop(key) for key in ("part", "jobs", "dry_run", "quiet", "mpi"))
-    if part or dry:
+    part, jobs, is_dry_run, _, _ = (flags.pop(key) for key in ("part", "jobs", "dry_run", "quiet", "mpi"))
+    if part or is_dry_run:
         raise ConfigError("the jobs divide the study by themselves. Leave out --part and --dry-run.")
-    study, folder = study_of(**given)
+    study, folder = study_of(**flags)
     job = Job(**{**options, "ranks": options["ranks"] or options["nodes"]})
     runs = count_runs(study)
     parts = job.ranks * job.jobs
     if parts > runs:
         raise ConfigError(f"the study has {plural(runs, 'run')}, too few for {parts} parts. Lower --array or --ranks.")
-    arguments = [*arguments] if given["out"] else [*arguments, "--out", folder]
+    arguments = [*arguments] if flags["out"] else [*arguments, "--out", folder]
     if not jobs:
         arguments += ["--jobs", str(job.threads)]
-    if names_code(repr(study)) and not given["trust_code"]:
+    if names_code(repr(study)) and not flags["trust_code"]:
         arguments.append("--trust-code")
-    about = [
+    comments = [
         f"# {plural(runs, 'run')} of a study in {plural(parts, 'part')}. What is done stays: after a time limit or a "
         "failure, submit it again.",
     ]
     command = f"{job.start(alone=job.ranks == 1)} study {shlex.join(arguments)}"
     part = f' --part "${scheduler.index}/{job.jobs}"' if job.array else ""
-    table = f"# The part that ends last writes the table. See it with: dmtl report {shlex.quote(folder)}"
-    return "\n".join([*_make_head(scheduler, job, about, resumes=False, study=True), command + part, table, ""])
+    table_comment = f"# The part that ends last writes the table. See it with: dmtl report {shlex.quote(folder)}"
+    return "\n".join(
+        [*_make_head(scheduler, job, comments, resumes=False, study=True), command + part, table_comment, ""]
+    )
 
 
-def _check_config(raw: Mapping[str, Any], processes: int) -> tuple[Config, int]:
-    """Return the effective configuration and the number of processes; raise an error if no job could run or resume it.
+def _check_config(settings: Mapping[str, Any], processes: int) -> tuple[Config, int]:
+    """Return the effective configuration and the number of processes, or raise an error if no job can run or resume it.
 
-    ``processes``: 0 for one for each task.
+    If ``processes`` is 0, there is one process for each task.
     """
-    config = load(raw)
-    later = config.join.count(ANY_TIME)
+    config = load(settings)
+    late_ranks = config.join.count(ANY_TIME)
     _check_resumable(config, processes)
     try:  # The processes will plan in the same way.
-        planned = plan(config, config.ranks or (processes and processes + later))
+        run_plan = plan(config, config.ranks or (processes and processes + late_ranks))
     except MoreTasksError as error:
         if config.ranks:
             raise
-        planned = plan(config, error.tasks)
-    tasks = planned.topology.size - later
-    check(planned, [MPI, SEVERAL_TASKS] if 0 < processes < tasks else [MPI])
-    _check_folder(planned.config)
-    return planned.config, processes or tasks
+        run_plan = plan(config, error.tasks)
+    tasks = run_plan.topology.size - late_ranks
+    check(run_plan, [MPI, SEVERAL_TASKS] if 0 < processes < tasks else [MPI])
+    _check_folder(run_plan.config)
+    return run_plan.config, processes or tasks
 
 
 def _check_resumable(config: Config, processes: int) -> None:
-    """Raise an error for settings that so many processes cannot run or resume, whatever the data."""
-    later = config.join.count(ANY_TIME)
-    if 0 < config.ranks < processes + later:
+    """Raise an error for settings that this number of ``processes`` cannot run or resume, whatever the data."""
+    late_ranks = config.join.count(ANY_TIME)
+    if 0 < config.ranks < processes + late_ranks:
         raise ConfigError(
-            f"--ranks is {processes}, and the run has only {config.ranks - later}. Lower the former, or leave one out."
+            f"--ranks is {processes}, and the run has only {config.ranks - late_ranks}. Lower the former, or leave one out."
         )
     if config.transport == "simulated":
         raise CompatibilityError("the simulator runs in one process, and this job has many. Leave out --transport.")
@@ -350,10 +358,15 @@ def _check_folder(config: Config) -> None:
     check_experiment(run_folder(config), hash_experiment(config))
 
 
-def _make_head(scheduler: Scheduler, job: Job, about: Sequence[str], resumes: bool, study: bool = False) -> list[str]:
-    """Return the lines of a script before its command; ``resumes``: it is stopped before its time limit."""
+def _make_head(
+    scheduler: Scheduler, job: Job, comments: Sequence[str], resumes: bool, study: bool = False
+) -> list[str]:
+    """Return the lines of a script before its command, with the shell comments ``comments`` at the top.
+
+    ``resumes`` says whether the job is stopped before its time limit and queued again.
+    """
     threads = 1 if study else job.threads  # A study has a process for each core.
-    mpi = job.ranks > 1 or not study
+    uses_mpi = job.ranks > 1 or not study
     if job.array and job.jobs < job.array:
         say(
             f"an array has at most {job.jobs} jobs (--array-limit), so each does up to {-(-job.array // job.jobs)} of "
@@ -362,7 +375,7 @@ def _make_head(scheduler: Scheduler, job: Job, about: Sequence[str], resumes: bo
         )
     return [
         "#!/bin/bash -l" if job.modules else "#!/bin/bash",  # The function 'module' needs a login shell.
-        *about,
+        *comments,
         f"# Submit it: {scheduler.submit} job.sh",
         *(
             ["# shellcheck disable=SC2016,SC2317,SC2329 # some lines are for traps and for the ranks"]
@@ -375,8 +388,8 @@ def _make_head(scheduler: Scheduler, job: Job, about: Sequence[str], resumes: bo
         f"cd {shlex.quote(str(Path.cwd()))} || exit",
         *(f"module load {module} || exit" for module in job.modules),
         f"export {' '.join(f'{name}={threads}' for name in _THREADS)}",
-        *([_SITE_MPI.format(bin=shlex.quote(str(job.program.parent)))] if mpi and job.chooses_mpi else ()),
-        *(_mpi_settings(scheduler, job) if mpi else ()),
+        *([_SITE_MPI.format(bin=shlex.quote(str(job.program.parent)))] if uses_mpi and job.chooses_mpi else ()),
+        *(_mpi_settings(scheduler, job) if uses_mpi else ()),
         "",
     ]
 

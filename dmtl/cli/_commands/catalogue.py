@@ -53,8 +53,8 @@ def fetch(names: tuple[str, ...]) -> None:
     from dmtl.experiment._aliases import describe_absent, find_alias
 
     for name in names:
-        if absent := describe_absent("data", name):
-            raise ConfigError(absent)
+        if absence_reason := describe_absent("data", name):
+            raise ConfigError(absence_reason)
         alias = find_alias("data", name, dmtl.data.COMPONENTS["data"])
         dmtl.data.fetch(alias.component if alias else name)
 
@@ -75,11 +75,11 @@ def check(as_json: bool, b: int | None, hosts: int, **flags: Any) -> None:
 
     Shows how the data are understood, the graph, the guarantees of the screen, traffic, memory and start-up.
     """
-    import_module("dmtl.cli.start")  # Each rank loads this, so it is timed before the modules of this command.
-    loading = process_time()
+    import_module("dmtl.cli.start")  # Each rank imports this, so it is timed before this command's modules.
+    import_seconds = process_time()
     from dmtl.cli.check import print_check
 
-    print_check(reader(flags)(), as_json, b, hosts, loading)
+    print_check(reader(flags)(), as_json, b, hosts, import_seconds)
 
 
 @click.command()

@@ -53,18 +53,18 @@ def launch(
     from dmtl.core.errors import CompatibilityError
 
     layout = lay_out(ranks, hosts, ports, folders, pythons)
-    given = run.make_context("dmtl run", list(arguments)).params
-    flags = {key: value for key, value in given.items() if key not in ("quiet", "print_config")}
-    if given["print_config"]:
+    run_options = run.make_context("dmtl run", list(arguments)).params
+    flags = {key: value for key, value in run_options.items() if key not in ("quiet", "print_config")}
+    if run_options["print_config"]:
         return print_plan(reader(flags)(), sum(host.size for host in layout))
     settings = flags
     if not ((hosts or folders) and names_absent_files(flags)):
         settings = reader(flags)()
         if (flags["config"] or flags["resume"]) and confirm_code_in(settings):
             arguments = ("--trust-code", *arguments)
-    if given["on_failure"] == "abort":
+    if run_options["on_failure"] == "abort":
         raise CompatibilityError("the ranks of 'dmtl launch' outlive each other. For --on-failure abort use mpirun.")
-    return start_network(layout, agent, arguments, given["quiet"], settings)
+    return start_network(layout, agent, arguments, run_options["quiet"], settings)
 
 
 @click.command()
@@ -102,6 +102,7 @@ def lsf(arguments: tuple[str, ...], **options: Any) -> None:
 
 
 def _print_script(scheduler: str, arguments: tuple[str, ...], options: dict[str, Any]) -> None:
+    """Print the batch script for the named ``scheduler``. Its job can be a fit, a run, a study or another program."""
     from dmtl.cli.batch import print_script
 
     print_script(scheduler, options, arguments, {"fit": fit, "run": run, "study": study})

@@ -127,7 +127,7 @@ def fit(table: str, task_column: str | None, finished: str | None, quiet: bool, 
     from dmtl.runtime.memory import collect_rarely
 
     click.get_current_context().with_resource(collect_rarely())
-    if "dmtl.cli._fit" not in sys.modules:  # The last collections would visit all objects of all modules and tasks.
+    if "dmtl.cli._fit" not in sys.modules:  # The garbage collections at exit would visit every object.
         click.get_current_context().call_on_close(gc.freeze)
     from dmtl.cli._fit import fit_new_tasks, start_fit
 
@@ -140,32 +140,40 @@ def fit(table: str, task_column: str | None, finished: str | None, quiet: bool, 
 
 
 def split_fit_flags(table: str, task_column: str | None, **flags: Any) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the arguments of a fit and the options of its run; ask for consent to code that a file names."""
-    renamed = {"folder": "out", "replaces": "overwrite", "feature_map": "features"}
-    options = {renamed.get(name, name): value for name, value in flags.items() if name not in _FIT_ARGUMENTS}
+    """Split the options of ``dmtl fit`` into the arguments of the fit and the options of its run.
+
+    Code that a settings file names will need the user's consent.
+    """
+    option_names = {"folder": "out", "replaces": "overwrite", "feature_map": "features"}
+    options = {option_names.get(name, name): value for name, value in flags.items() if name not in _FIT_ARGUMENTS}
     options["overwrite"] = options["overwrite"] or None
-    trusted = options.pop("trust_code")
+    is_trusted = options.pop("trust_code")
     if options["config"]:
-        typed = [str(value) for value in (*flags.values(), *options["assignments"]) if isinstance(value, str)]
-        check_code([Path(options["config"])], typed, trusted)
+        typed_values = [str(value) for value in (*flags.values(), *options["assignments"]) if isinstance(value, str)]
+        check_code([Path(options["config"])], typed_values, is_trusted)
     arguments = {name: flags[name] for name in _FIT_ARGUMENTS}
     return {"data": table, "task": task_column, **arguments}, options
 
 
-def _refuse_others(*allowed: str) -> None:
-    """Raise a usage error if the command line of fit has an option with another parameter name."""
+def _refuse_others(*allowed_names: str) -> None:
+    """Raise a usage error if ``dmtl fit --from`` was given a parameter whose name is not in ``allowed_names``."""
     context = click.get_current_context()
     for parameter in context.command.params:
-        given = context.get_parameter_source(parameter.name or "") is click.core.ParameterSource.COMMANDLINE
-        if given and parameter.name not in allowed:
+        is_on_command_line = (
+            context.get_parameter_source(parameter.name or "") is click.core.ParameterSource.COMMANDLINE
+        )
+        if is_on_command_line and parameter.name not in allowed_names:
             raise click.UsageError(f"with --from the finished run decides {parameter.opts[0]}. Leave it out.")
 
 
-def _check_code_of(run_folder: str, trusted: bool) -> None:
-    """Ask for consent before code runs that the models in a folder name, unless this user has made the run."""
+def _check_code_of(run_folder: str, is_trusted: bool) -> None:
+    """Require consent to any code that the models in a folder name, unless this user has made the run.
+
+    Raises ResultsError if there is no such folder.
+    """
     if not Path(run_folder).expanduser().is_dir():
         raise ResultsError(f"{run_folder}: there is no run in it. Give the folder of a run.")
-    check_code([], [], trusted)
+    check_code([], [], is_trusted)
 
 
 @click.command()

@@ -37,18 +37,18 @@ def run(print_config: bool, quiet: bool, **flags: Any) -> int:
     as D-SGD, BRIDGE, ClippedGossip and FOE.
     Momentum and mini-batches are such settings: --algorithm diffusion:momentum=0.9 --loss softmax:batch=32.
     """
-    first = "dmtl.cli.start" not in sys.modules
-    gc.disable()  # Modules make many objects, and all of them stay.
+    is_first_import = "dmtl.cli.start" not in sys.modules
+    gc.disable()  # Imports create many objects, none of which becomes garbage.
     from dmtl.cli.start import start
 
-    if first:
-        gc.freeze()  # Later collections, also the one at exit, need not visit them.
+    if is_first_import:
+        gc.freeze()  # Later collections, including the one at exit, need not visit these objects.
     gc.enable()
-    settings = reader(flags)
+    read_settings = reader(flags)
     if print_config:
-        return print_plan(settings())
+        return print_plan(read_settings())
     is_forced = bool(flags["force"]) or "force=true" in (text.replace(" ", "") for text in flags["assignments"])
-    return start(settings, quiet, flags.get("resume") or "", _suggest_for_job, is_forced)
+    return start(read_settings, quiet, flags.get("resume") or "", _suggest_for_job, is_forced)
 
 
 def _suggest_for_job() -> str:
@@ -66,10 +66,10 @@ def print_plan(settings: dict[str, Any], ranks: int = 0) -> int:
     from dmtl.experiment.plan import plan
     from dmtl.results.earlier.corrections import correction
 
-    planned = plan(load(settings), ranks)
-    if text := correction(planned):
-        say(text, warning=True)
-    click.echo(to_toml(planned.config), nl=False)
+    run_plan = plan(load(settings), ranks)
+    if warning := correction(run_plan):
+        say(warning, warning=True)
+    click.echo(to_toml(run_plan.config), nl=False)
     return 0
 
 
@@ -88,11 +88,11 @@ def rejoin(run_folder: str, rank: int, trust_code: bool, quiet: bool) -> int:
     return start.rejoin(reader({"resume": run_folder, "trust_code": trust_code})(), rank, quiet)
 
 
-class _PlotKind(click.Choice):  # type: ignore[type-arg]  # It is generic only in recent versions of click.
-    """The kinds of figures, which are easily taken for the name of their file."""
+class _PlotKind(click.Choice):  # type: ignore[type-arg]  # Choice is generic only in recent versions of click.
+    """The choice among the kinds of figures for ``--plot``, to which users easily pass a file name by mistake."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Return a kind, and point to the right option for a file."""
+        """Return the kind of figure. If the value looks like a file name, fail with a pointer to ``--figure``."""
         if "." in value:
             self.fail(f"it takes one of {', '.join(self.choices)}. For a file, give --figure {value}.", param, ctx)
         return super().convert(value, param, ctx)
@@ -163,7 +163,7 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
                 f"--html takes no file name. Give --html --out {stem} to write the page into that folder."
             )
     if click.get_current_context().get_parameter_source("width") == click.core.ParameterSource.DEFAULT:
-        study["width"] = 0  # The panels decide.
+        study["width"] = 0  # The panels of the figure determine its width.
     if len(runs) == 1 and is_study(runs[0]):
         if as_json:
             study["form"] = "json"
@@ -176,8 +176,8 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
 
     if folder := next(filter(is_study, runs), None):
         raise ResultsError(f"{folder} is a study, which cannot be compared with other folders. Report it by itself.")
-    if unused := [f"--{name}" for name in ("rows", "columns", "where", "against", "worst") if study[name]]:
-        say(f"{' and '.join(unused)} had no effect, because these folders are runs and no study.", warning=True)
+    if unused_options := [f"--{name}" for name in ("rows", "columns", "where", "against", "worst") if study[name]]:
+        say(f"{' and '.join(unused_options)} had no effect, because these folders are runs and no study.", warning=True)
     request = Request(**{name: study[name] for name in Request._fields if study[name]})
     print_report(runs, as_json, html, out, everything, request)
 
