@@ -1,4 +1,4 @@
-"""Prints the last lines of ``dmtl run`` and ``dmtl launch``, wrapped to 100 columns, with a hint on the next command."""
+"""Prints the last lines of ``dmtl run`` and ``dmtl launch``, wrapped to 100 columns, and the next command to try."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ def tables(
 
 
 def in_lines(name: str, separators: str = "-_/+,: ", most: int = LONGEST) -> str:
-    """Wrap a name to lines of ``most`` characters, breaking it only after the characters in ``separators``."""
+    """Wrap a name to lines of ``max_width`` characters, breaking it only after the characters in ``separators``."""
     lines = [""]
     for part in re.findall(f"[^{re.escape(separators)}]*[{re.escape(separators)}]?", name):
         if lines[-1] and len((lines[-1] + part).rstrip()) > most:

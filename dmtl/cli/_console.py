@@ -103,7 +103,7 @@ def print_json(value: Any) -> None:
 
 
 def format_ranks(ranks: Sequence[int], most: int = 8) -> str:
-    """Format ascending ranks as ``0-3, 5, 9``, with at most ``most`` runs of consecutive ranks."""
+    """Format ascending ranks as ``0-3, 5, 9``, with at most ``max_runs`` runs of consecutive ranks."""
     runs: list[list[int]] = []
     for rank in ranks:
         if runs and runs[-1][-1] == rank - 1:

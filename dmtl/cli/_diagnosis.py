@@ -170,7 +170,7 @@ def mpirun_check(library: str, path: str, version: str, srun: str, works: bool =
     """Check that the mpirun at ``path`` matches the loaded library.
 
     ``library`` and ``version`` are the version texts of the library and of mpirun, and ``srun`` is the path of srun.
-    ``works`` says whether this process is part of a working MPI job.
+    ``is_in_working_job`` says whether this process is part of a working MPI job.
     """
     if not path:
         if srun:

@@ -93,13 +93,13 @@ def _site_line(pool: Pool, sites: dict[str, tuple[NDArray[np.int64], NDArray[np.
         for column, counts in _count_texts(pool, rows).items():
             disclosed_texts = gate.select_frequent([*counts], [*counts.values()])
             texts[column] = {"named": disclosed_texts, "withheld": len(counts) - len(disclosed_texts)}
-            withheld_clause = (
+            suffix = (
                 f"; withholds {len(counts) - len(disclosed_texts)} that are rare"
                 if len(counts) > len(disclosed_texts)
                 else ""
             )
             lines.append(
-                f"{visible(label)}, column {column!r}: names {list_names(disclosed_texts) or 'no value'}{withheld_clause}"
+                f"{visible(label)}, column {column!r}: names {list_names(disclosed_texts) or 'no value'}{suffix}"
             )
         values[label] = {"rows": len(rows), "training_rows": count, "statistics": gate.allows(count), "texts": texts}
     return Line("sites", values, "\n".join(lines))

@@ -70,7 +70,7 @@ class _BriefConsole(Console):
 
 
 def make_request(arguments: Mapping[str, Any], options: Mapping[str, Any]) -> Request:
-    """Build the request of a fit. ``arguments`` are fields of ``Request``, and ``options`` are those of ``dmtl run``."""
+    """Build the request of a fit from ``arguments``, which are fields of ``Request``, and options of ``dmtl run``."""
     lists = {name: split_columns(arguments[name]) for name in _LISTS}
     options = {**options, "gaps": split_columns(options["gaps"]), "name": "fit"}
     return Request(**{**arguments, **lists}, options=options)
@@ -123,7 +123,7 @@ def _summarise_job(fit_result: Fitted, folder: Path) -> FitSummary:
 
 
 def _print_result(fit_result: Fitted, quiet: bool) -> None:
-    """Print the summary of a fit without the notes that were already printed, or only the flagged tasks if ``quiet``."""
+    """Print the summary of a fit without the notes already printed, or only the flagged tasks if ``quiet``."""
     folder = fit_result.outcome.folder
     assert folder is not None
     summary = _summarise_job(fit_result, folder)

@@ -77,8 +77,8 @@ def suggest_command(
 def _suggest_report(arguments: Sequence[str]) -> str:
     """Return a hint to report the newest run in the default folder, or an empty string if there is none."""
     with suppress(OSError, ValueError):
-        newest_run = max(Path("runs").glob("*/config.toml"), key=lambda path: path.stat().st_mtime).parent
-        return f" Try: {shlex.join(['dmtl', 'report', str(newest_run), *[word for word in arguments if word == '--html']])}"
+        folder = max(Path("runs").glob("*/config.toml"), key=lambda path: path.stat().st_mtime).parent
+        return f" Try: {shlex.join(['dmtl', 'report', str(folder), *[word for word in arguments if word == '--html']])}"
     return ""
 
 

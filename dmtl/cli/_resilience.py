@@ -60,7 +60,7 @@ def stands(topology: Topology, screen: Screen, byzantine_ranks: Collection[int])
 def verdict(honest_ranks: Sequence[Stand], linear: bool) -> tuple[bool, str]:
     """Return whether the influence of Byzantine ranks is bounded at every honest rank, and a sentence about it.
 
-    ``linear`` says whether the screen is the plain average.
+    ``is_linear`` says whether the screen is the plain average.
     """
     exposed_ranks = [entry for entry in honest_ranks if not entry.holds]
     if linear:

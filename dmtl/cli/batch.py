@@ -324,15 +324,15 @@ def _check_config(settings: Mapping[str, Any], processes: int) -> tuple[Config, 
     If ``processes`` is 0, there is one process for each task.
     """
     config = load(settings)
-    late_ranks = config.join.count(ANY_TIME)
+    joiners = config.join.count(ANY_TIME)
     _check_resumable(config, processes)
     try:  # The processes will plan in the same way.
-        run_plan = plan(config, config.ranks or (processes and processes + late_ranks))
+        run_plan = plan(config, config.ranks or (processes and processes + joiners))
     except MoreTasksError as error:
         if config.ranks:
             raise
         run_plan = plan(config, error.tasks)
-    tasks = run_plan.topology.size - late_ranks
+    tasks = run_plan.topology.size - joiners
     check(run_plan, [MPI, SEVERAL_TASKS] if 0 < processes < tasks else [MPI])
     _check_folder(run_plan.config)
     return run_plan.config, processes or tasks
@@ -340,10 +340,11 @@ def _check_config(settings: Mapping[str, Any], processes: int) -> tuple[Config, 
 
 def _check_resumable(config: Config, processes: int) -> None:
     """Raise an error for settings that this number of ``processes`` cannot run or resume, whatever the data."""
-    late_ranks = config.join.count(ANY_TIME)
-    if 0 < config.ranks < processes + late_ranks:
+    joiners = config.join.count(ANY_TIME)
+    if 0 < config.ranks < processes + joiners:
         raise ConfigError(
-            f"--ranks is {processes}, and the run has only {config.ranks - late_ranks}. Lower the former, or leave one out."
+            f"--ranks is {processes}, and the run has only {config.ranks - joiners}. Lower the former, or leave one "
+            "out."
         )
     if config.transport == "simulated":
         raise CompatibilityError("the simulator runs in one process, and this job has many. Leave out --transport.")

@@ -1,4 +1,4 @@
-"""How the command line shows warnings of the former interface."""
+"""Shows the warnings about deprecated interfaces on the command line."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ __all__ = ["show_warnings"]
 
 
 def show_warnings() -> None:
-    """Print each warning of the former interface once, on the first rank; Python would hide them in a command.
+    """Make each warning about a deprecated interface print once, on rank 0. Python would hide these by default.
 
     Filters that the user has set, by -W or PYTHONWARNINGS, take precedence.
     """
     if sys.warnoptions:
         return
-    others = warnings.showwarning
-    seen = set()
+    original_handler = warnings.showwarning
+    seen_messages = set()
 
-    def show(message: Any, category: type[Warning], *origin: Any, **more: Any) -> None:
+    def show_warning(message: Any, category: type[Warning], *origin: Any, **keywords: Any) -> None:
         if not issubclass(category, FormerInterfaceWarning):
-            others(message, category, *origin, **more)
-        elif str(message) not in seen:
+            original_handler(message, category, *origin, **keywords)
+        elif str(message) not in seen_messages:
             from dmtl.runtime.mpi.world import launcher
 
-            seen.add(str(message))
+            seen_messages.add(str(message))
             context = click.get_current_context(silent=True)
             if launcher().rank == 0 and not (context and context.params.get("quiet")):
                 print(f"dmtl: warning: {message}", file=sys.stderr, flush=True)
 
     warnings.filterwarnings("default", category=FormerInterfaceWarning)
-    warnings.showwarning = show
+    warnings.showwarning = show_warning

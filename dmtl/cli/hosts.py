@@ -2,13 +2,13 @@
 
 Theory of operation
 -------------------
-Before round 0 the launcher passes on what the ranks ask each other (``runtime.tcp.relay``), and gives each rank the
-keys of its own edges. A network cannot begin without one of its ranks, so the start ends once a host has been silent
-for the patience, or a rank has let the others wait for so long.
+Before round 0 the launcher relays the questions that the ranks ask each other (``runtime.tcp.relay``), and gives each
+rank the keys of its own edges. A network cannot begin without one of its ranks, so the start fails once a host has been
+silent for longer than ``--patience``, or a rank has kept the others waiting for that long.
 
 From round 0 on the ranks need no launcher, and a host that is silent may well be running. So the launcher only warns of
 it, and gives it up when no other rank is left to wait for. It does the same with a rank that its neighbours have given
-up and that shows no sign of life. The closing lines come from what each rank has said at its end, not from files,
+up and that shows no sign of life. The closing lines come from the final report of each rank, not from files,
 because the hosts need not share a disk.
 """
 
@@ -45,7 +45,7 @@ __all__ = ["parse_hosts", "start_network"]
 
 
 def parse_hosts(text: str) -> dict[str, int]:
-    """Parse ``anna:2,bert:2``: host -> number of its ranks."""
+    """Parse a text such as ``anna:2,bert:2`` into the number of ranks of each host."""
     hosts: dict[str, int] = {}
     for part in text.split(","):
         name, _, number = part.strip().partition(":")
@@ -67,8 +67,9 @@ def start_network(
     """Start ``dmtl run ARGUMENTS`` with one process per rank; return the exit code.
 
     ``hosts`` may map names to numbers of ranks; the empty name is this host. ``agent`` is the command that runs another
-    one on a host, such as ssh. The ``settings`` of the run, which need not be checked, bound the waits. The exit code
-    is 0 if all honest ranks end with their models and edges. Raises the first error that a rank has before round 0.
+    one on a host, such as ssh. The ``settings`` of the run, which need not have been validated, provide the timeouts.
+    The exit code is 0 if all honest ranks end with their models and edges. Raises the first error that a rank has
+    before round 0.
     """
     if isinstance(hosts, Mapping):
         hosts = [Host(name, size) for name, size in hosts.items()]
@@ -100,7 +101,10 @@ def start_network(
 
 
 def _say_closing_lines(closing: Closing, warnings: list[str], has_folder: bool, quiet: bool) -> None:
-    """Print what a run has reached; a ``quiet`` one has only the ``warnings`` on sites, and its flagged tasks."""
+    """Print the closing lines of a run. If ``quiet``, print only the ``warnings`` on sites and the flagged tasks.
+
+    ``has_folder`` says whether this machine can read the folder of the run.
+    """
     folder = Path(closing.folder)
     ending = Ending()
     if has_folder and not quiet:
@@ -115,7 +119,10 @@ def _say_closing_lines(closing: Closing, warnings: list[str], has_folder: bool, 
 
 
 def _seconds(settings: Mapping[str, Any], key: str) -> float:
-    """Return a limit among settings that are not checked yet; the ranks refuse a wrong value."""
+    """Return a timeout in seconds from settings that are not validated yet. A value of 0 or less gives infinity.
+
+    A missing or invalid value gives the default, because the ranks will refuse an invalid one themselves.
+    """
     with suppress(KeyError, TypeError, ValueError):
         return max(0.0, float(settings[key])) or inf
     return float(getattr(Config(), key))
@@ -135,38 +142,41 @@ def _options(hosts: Sequence[Host], agent: str) -> str:
 
 
 class _Network:
-    """The ranks of all hosts, as the launcher knows them."""
+    """The launcher's view of the ranks on all hosts."""
 
     def __init__(self, patience: float, stall_warning: float) -> None:
         self.lines: list[HostLine] = []
         self.sites: dict[int, Site] = {}
-        """what the ranks have said at their ends"""
+        """The final report of each rank."""
         self._patience = max(patience, LEAST_PATIENCE)
         self._stall_warning = max(stall_warning, 2 * PULSE)
         self._inbox = Inbox()
         self._secret = secrets.token_bytes(32)
         self._living: dict[int, HostLine] = {}
         self._codes: dict[int, int] = {}
-        """exit codes, negative for a signal"""
+        """The exit code of each rank that has ended. It is negative if a signal ended the rank."""
         self._last_progress: dict[int, float] = {}
         self._unheard: list[tuple[HostLine, list[int], str]] = []
-        """hosts and ranks whose ends are not known, and why"""
+        """The connection, the ranks and the reason for each host at which the outcome of some ranks is unknown."""
 
     def start(self, hosts: Sequence[Host], agent: str, arguments: Sequence[str]) -> None:
         """Start the processes of all hosts."""
         size = sum(host.size for host in hosts)
         for host in hosts:
-            line = HostLine(host, len(self._living), size, agent, arguments, self._inbox)
-            self.lines.append(line)
-            self._living |= dict.fromkeys(line.ranks, line)
+            connection = HostLine(host, len(self._living), size, agent, arguments, self._inbox)
+            self.lines.append(connection)
+            self._living |= dict.fromkeys(connection.ranks, connection)
 
     def tell(self, answers: Answers) -> None:
-        """Send a line to all hosts."""
-        for line in self.lines:
-            line.tell(answers)
+        """Send a message to all hosts."""
+        for connection in self.lines:
+            connection.tell(answers)
 
     def begin(self) -> Closing | None:
-        """Answer the questions before round 0; return None if there is nothing to run."""
+        """Relay the questions of the ranks until round 0 begins.
+
+        Returns the facts that the closing lines need, or None if there is nothing to run.
+        """
         while True:
             questions = self._questions()
             if len({question.topic for question in questions}) > 1:
@@ -179,62 +189,80 @@ class _Network:
                 return msgspec.json.decode(questions[0].fact, type=Closing) if questions[0].fact else None
 
     def _questions(self) -> list[Question]:
-        """Return the next question of each rank; raise the error of the first that has one, or is too late."""
-        asked: dict[int, Question] = {}
-        first_asked = inf
-        warning = self._stall_warning
-        while len(asked) < len(self._living):
+        """Wait for the next question of each rank. Raise an error as soon as a rank reports one or is too late."""
+        questions: dict[int, Question] = {}
+        first_question_time = inf
+        warning_seconds = self._stall_warning
+        while len(questions) < len(self._living):
             item = self._inbox.get()
             if isinstance(item, tuple) and (question := self._question(*item)):
-                asked[question[0]] = question[1]
-                first_asked = min(first_asked, self._inbox.clock)
+                questions[question[0]] = question[1]
+                first_question_time = min(first_question_time, self._inbox.clock)
                 continue
-            waited = self._inbox.clock - min(first_asked, *(line.last_heard for line in self.lines))
-            if waited > min(warning, self._patience):
-                text = f"the launcher has waited {waited:.0f} s for {self._late(asked)} before round 0"
-                if waited > self._patience:
+            wait_seconds = self._inbox.clock - min(
+                first_question_time, *(connection.last_heard for connection in self.lines)
+            )
+            if wait_seconds > min(warning_seconds, self._patience):
+                text = f"the launcher has waited {wait_seconds:.0f} s for {self._late(questions)} before round 0"
+                if wait_seconds > self._patience:
                     raise TransportError(f"{text}, and the job ends. If nothing hangs, give a larger --patience.")
                 say(f"{text}.")
-                warning *= 2
-        return [asked[rank] for rank in sorted(asked)]
+                warning_seconds *= 2
+        return [questions[rank] for rank in sorted(questions)]
 
-    def _question(self, line: HostLine, report: Report | None) -> tuple[int, Question] | None:
-        """Return the rank and its question to all others, if a report before round 0 has one."""
+    def _question(self, connection: HostLine, report: Report | None) -> tuple[int, Question] | None:
+        """Handle a report before round 0, and return the rank with its question to all other ranks, or None.
+
+        A request for the keys of edges is answered at once. Raises an error if the host or the rank has failed.
+        """
         if report is None:
-            advice = "" if line.has_spoken else " It needs a Python with this version of dmtl: give --python HOST=PATH."
-            raise TransportError(f"{line.host} has gone before round 0.{advice}")
+            advice = (
+                ""
+                if connection.has_spoken
+                else " It needs a Python with this version of dmtl: give --python HOST=PATH."
+            )
+            raise TransportError(f"{connection.host} has gone before round 0.{advice}")
         if report.rank is None:
             return None
         question = report.question
-        where = f"{line.host}: " if line.host.name else ""
+        host_prefix = f"{connection.host}: " if connection.host.name else ""
         if question is None:
-            raise TransportError(f"{where}rank {report.rank} has ended before round 0, with code {report.exit_code}.")
+            raise TransportError(
+                f"{host_prefix}rank {report.rank} has ended before round 0, with code {report.exit_code}."
+            )
         if question.exit_code:
-            raise AgreedError(where + question.fact.decode(errors="replace"), question.exit_code)
-        if question.topic == SITE:  # Its exit code follows.
+            raise AgreedError(host_prefix + question.fact.decode(errors="replace"), question.exit_code)
+        if question.topic == SITE:  # The rank's exit code follows.
             return None
         if question.topic != KEYS:
             return report.rank, question
         with suppress(msgspec.DecodeError):
-            edges = [sorted((report.rank, other)) for other in msgspec.json.decode(question.fact, type=list[int])]
+            edges = [
+                sorted((report.rank, neighbour)) for neighbour in msgspec.json.decode(question.fact, type=list[int])
+            ]
             keys = [hmac.digest(self._secret, str(edge).encode(), "sha256") for edge in edges]
-            line.tell(Answers(keys, rank=report.rank))
+            connection.tell(Answers(keys, rank=report.rank))
         return None
 
-    def _late(self, asked: Mapping[int, Question]) -> str:
+    def _late(self, questions: Mapping[int, Question]) -> str:
         """Name the hosts that are silent, or else the ranks that have not asked."""
-        if silent := [str(line.host) for line in self.lines if self._silence(line) > 2 * PULSE]:
-            return ", ".join(silent)
-        late = {line: [rank for rank in line.ranks if rank not in asked] for line in self.lines}
-        return " and ".join(f"{name_ranks(ranks[:8])} on {line.host}" for line, ranks in late.items() if ranks)
+        if silent_hosts := [str(connection.host) for connection in self.lines if self._silence(connection) > 2 * PULSE]:
+            return ", ".join(silent_hosts)
+        late_ranks = {
+            connection: [rank for rank in connection.ranks if rank not in questions] for connection in self.lines
+        }
+        return " and ".join(
+            f"{name_ranks(ranks[:8])} on {connection.host}" for connection, ranks in late_ranks.items() if ranks
+        )
 
-    def _silence(self, line: HostLine) -> float:
-        return self._inbox.clock - line.last_heard
+    def _silence(self, connection: HostLine) -> float:
+        """Return the number of seconds since the last report of a host."""
+        return self._inbox.clock - connection.last_heard
 
     def wait(self) -> None:
-        """Pass on signals and votes until all ranks have ended, or are given up."""
+        """Relay signals and votes until every rank has ended or has been given up."""
         votes = dict[int, bytes]()
-        warned = set[HostLine]()
+        warned_hosts = set[HostLine]()
         self._last_progress = dict.fromkeys(self._living, self._inbox.clock)
         next_check = 0.0
         while self._living:
@@ -242,24 +270,28 @@ class _Network:
             if isinstance(item, int):
                 self.tell(Answers(signal=item))
             elif item is not None:
-                warned.discard(item[0])
+                warned_hosts.discard(item[0])
                 self._hear(*item, votes)
             if self._living and votes.keys() >= self._living.keys():
                 self.tell(Answers([votes.pop(rank) for rank in self._living]))
             if self._inbox.clock > next_check:
                 next_check = self._inbox.clock + PULSE
-                for line in set(self._living.values()) - warned:
-                    if self._silence(line) > self._stall_warning:
-                        warned.add(line)
-                        say(f"{line.host} has been silent for {self._silence(line):.0f} s.", warning=True)
+                for connection in set(self._living.values()) - warned_hosts:
+                    if self._silence(connection) > self._stall_warning:
+                        warned_hosts.add(connection)
+                        say(f"{connection.host} has been silent for {self._silence(connection):.0f} s.", warning=True)
                 self._give_up_if_none_answers()
 
-    def _hear(self, line: HostLine, report: Report | None, votes: dict[int, bytes]) -> None:
+    def _hear(self, connection: HostLine, report: Report | None, votes: dict[int, bytes]) -> None:
+        """Record a host's report during the rounds, which is a heartbeat, an exit code, a final report or a vote.
+
+        A ``report`` of None means that the connection has closed.
+        """
         if report is None:
-            if self._forget(line, "has gone"):
-                say(f"{line.host} has gone. The other ranks go on.", warning=True)
+            if self._forget(connection, "has gone"):
+                say(f"{connection.host} has gone. The other ranks go on.", warning=True)
         elif report.rank is None:
-            self._last_progress |= {rank: self._inbox.clock for rank in report.active if rank in line.ranks}
+            self._last_progress |= {rank: self._inbox.clock for rank in report.active if rank in connection.ranks}
         elif report.question is None:
             self._codes[report.rank] = report.exit_code
             self._living.pop(report.rank, None)
@@ -272,58 +304,60 @@ class _Network:
     def _give_up_if_none_answers(self) -> None:
         """Stop waiting if each rank that is left is on a silent host, or hangs and was given up by a neighbour."""
         given_up = {gap.neighbour for site in self.sites.values() for gap in site.gaps if gap.end is None}
-        for rank, line in self._living.items():
+        for rank, connection in self._living.items():
             hangs = rank in given_up and self._inbox.clock - self._last_progress[rank] > self._patience
-            if not hangs and self._silence(line) <= self._patience:
+            if not hangs and self._silence(connection) <= self._patience:
                 return
-        for line in [line for line in self.lines if line in self._living.values()]:
-            if self._silence(line) > self._patience:
-                self._forget(line, f"has been silent for {self._silence(line):.0f} s and is given up")
-                line.process.kill()
+        for connection in [connection for connection in self.lines if connection in self._living.values()]:
+            if self._silence(connection) > self._patience:
+                self._forget(connection, f"has been silent for {self._silence(connection):.0f} s and is given up")
+                connection.process.kill()
             else:
-                self._forget(line, "has ranks that hang, which are given up")
+                self._forget(connection, "has ranks that hang, which are given up")
 
-    def _forget(self, line: HostLine, why: str) -> bool:
+    def _forget(self, connection: HostLine, reason: str) -> bool:
         """Stop waiting for the ranks of a host; return whether it had any left."""
-        ranks = [rank for rank in line.ranks if self._living.pop(rank, None)]
+        ranks = [rank for rank in connection.ranks if self._living.pop(rank, None)]
         if ranks:
-            self._unheard.append((line, ranks, why))
+            self._unheard.append((connection, ranks, reason))
         return bool(ranks)
 
     def judge(self, byzantine: Sequence[int]) -> tuple[list[str], int]:
         """Return the warnings on honest sites that were cut off or have no model, and the exit code."""
         sites = {rank: site for rank, site in self.sites.items() if rank not in byzantine}
         gaps = [gap for site in sites.values() for gap in site.gaps if gap.neighbour not in byzantine]
-        missing = {gap.neighbour for gap in gaps if gap.end is None}
-        returned = {gap.neighbour for gap in gaps} - missing
-        for rank in returned & sites.keys():
-            sites[rank].unwritten = False  # That was its earlier process.
+        lost_ranks = {gap.neighbour for gap in gaps if gap.end is None}
+        rejoined_ranks = {gap.neighbour for gap in gaps} - lost_ranks
+        for rank in rejoined_ranks & sites.keys():
+            sites[rank].unwritten = False  # It was the rank's earlier process that failed to write.
         warnings = describe_sites(self.sites, byzantine)
         codes = []
-        failed = dict[tuple[HostLine, int], list[int]]()
-        for line in self.lines:
-            for rank in line.ranks:
+        failed_ranks = dict[tuple[HostLine, int], list[int]]()
+        for connection in self.lines:
+            for rank in connection.ranks:
                 code = self._codes.get(rank, 0)
-                if rank not in sites or not code or (rank in returned and not sites[rank].finished):
+                if rank not in sites or not code or (rank in rejoined_ranks and not sites[rank].finished):
                     continue
                 codes.append(code if code > 0 else TransportError.exit_code)
                 if not (sites[rank].finished or sites[rank].unwritten):
-                    failed.setdefault((line, code), []).append(rank)
-        for (line, code), ranks in failed.items():
-            how = f"exit code {code}" if code > 0 else f"signal {-code}"
-            warnings.append(f"{name_sites(ranks, sites)} died on {line.host} with {how}, and left no model.")
-        for line, ranks, why in self._unheard:
-            if unknown := [rank for rank in ranks if rank in sites and not (rank in returned or sites[rank].finished)]:
-                warnings.append(f"{line.host} {why}; {name_sites(unknown, sites)} may have no model.")
+                    failed_ranks.setdefault((connection, code), []).append(rank)
+        for (connection, code), ranks in failed_ranks.items():
+            cause = f"exit code {code}" if code > 0 else f"signal {-code}"
+            warnings.append(f"{name_sites(ranks, sites)} died on {connection.host} with {cause}, and left no model.")
+        for connection, ranks, reason in self._unheard:
+            if unfinished_ranks := [
+                rank for rank in ranks if rank in sites and not (rank in rejoined_ranks or sites[rank].finished)
+            ]:
+                warnings.append(f"{connection.host} {reason}; {name_sites(unfinished_ranks, sites)} may have no model.")
                 codes.append(TransportError.exit_code)
-        if missing:
+        if lost_ranks:
             codes.append(TransportError.exit_code)
         return [*map(visible, warnings)], _exit_code(codes, any(site.finished for site in sites.values()))
 
 
-def _exit_code(codes: Sequence[int], any_finished: bool) -> int:
-    """Return the code that says most: a cause has precedence over the loss of edges, which follows from it."""
-    causes = [code for code in codes if code != TransportError.exit_code and not (any_finished and code >= 128)]
+def _exit_code(codes: Sequence[int], has_finished_rank: bool) -> int:
+    """Return the most informative exit code. A cause takes precedence over the loss of edges that follows from it."""
+    causes = [code for code in codes if code != TransportError.exit_code and not (has_finished_rank and code >= 128)]
     if ResultsError.exit_code in causes:
         return ResultsError.exit_code
     if causes:

@@ -1,4 +1,4 @@
-"""``dmtl leaderboard``: where a screen or a method stands among the others."""
+"""``dmtl leaderboard``: ranks a screen or a method among the others."""
 
 from __future__ import annotations
 
@@ -38,10 +38,11 @@ def print_leaderboard(
     board: Board | None = None,
     data: str = "",
 ) -> None:
-    """Compute the errors of ``screens``, or what else the rows of the ``board`` are, and print all rows in their order.
+    """Compute the errors of ``screens``, and print all rows of the board from best to worst.
 
-    ``seeds``: use so many, None: all; ``table``: write all errors there; ``board``: None: that of screens;
-    ``data``: the folder of the real sets of the board of methods.
+    ``board`` is the board of screens by default. On the board of methods, ``screens`` names methods, and ``data`` is
+    the folder of the real data sets. ``seeds`` is the number of seeds to use, or None for all. If ``table`` is given,
+    all errors are written to that file.
     """
     board = board or SCREENS
     if table and (Path(table).is_dir() or not Path(table).parent.is_dir()):
@@ -57,8 +58,10 @@ def print_leaderboard(
     if table:
         with writing(Path(table).parent):
             board.write(errors, Path(table))
-    heads = board.settings if as_markdown else [name.split(", ")[-1].removesuffix(" graph") for name in board.settings]
-    lines = [["", board.kind, "place", *heads]]
+    headings = (
+        board.settings if as_markdown else [name.split(", ")[-1].removesuffix(" graph") for name in board.settings]
+    )
+    lines = [["", board.kind, "place", *headings]]
     for number, (row, mean_place, scores) in enumerate(board.standings(errors), 1):
         if as_markdown:
             cells = [f"{_format_cell(score.worst, 3)} {score.attack.partition(':')[0]}" for score in scores.values()]
@@ -69,8 +72,8 @@ def print_leaderboard(
                 [f"{number} >" if row in rows and not table else str(number), row, f"{mean_place.mean:.1f}", *cells]
             )
     print(markdown(lines) if as_markdown else aligned(lines, 2))
-    about = f"{board.about()} 'place' is the mean over the settings, of {plural(seeds, 'seed')}."
-    print(f"\n{fold_to_terminal(about)}")
+    legend = f"{board.about()} 'place' is the mean over the settings, of {plural(seeds, 'seed')}."
+    print(f"\n{fold_to_terminal(legend)}")
 
 
 def _measure_methods(board: Kept, rows: Sequence[str], seeds: int | None, data: str, jobs: int) -> Errors:
@@ -84,33 +87,38 @@ def _measure_methods(board: Kept, rows: Sequence[str], seeds: int | None, data: 
 
 
 def _format_cell(cell: Cell, digits: int) -> str:
-    """Return a mean with its interval."""
+    """Format a mean with the half-width of its interval, if it has one."""
     return _format_number(cell.mean, digits) + (
         "" if isnan(cell.spread) else f" +- {_format_number(cell.spread, digits)}"
     )
 
 
 def _format_number(value: float, digits: int) -> str:
-    """Return a figure; of a run that has exploded only its size."""
+    """Format a number with ``digits`` decimals, or only its magnitude if it is huge, as after a divergence."""
     return f"{value:.{digits}f}" if abs(value) < 1e4 else f"{value:.0e}"
 
 
 def measure(runs: Iterable[tuple[Place, dict[str, Any]]], folder: Path, jobs: int) -> Errors:
-    """Return the errors of runs, given by place and options; those that the folder has are not computed again."""
-    wanted = {}
+    """Return the mean test error of the honest ranks for each seed of each cell of the board.
+
+    ``runs`` has the cell and the options of each run. Runs that are already in ``folder`` are not computed again.
+    """
+    runs_by_key = {}
     for cell, options in runs:
-        raw = reader(options)()
-        wanted[key_of(raw)] = cell, raw
-    done = known(folder)
-    todo = {key: raw for key, (_, raw) in wanted.items() if key not in done}
-    say(f"{len(wanted)} runs, {len(wanted) - len(todo)} of them done")
-    done |= {run.key: run for run in shown(compute(todo, folder, jobs or free_cores()), len(todo))}
+        settings = reader(options)()
+        runs_by_key[key_of(settings)] = cell, settings
+    results = known(folder)
+    pending_runs = {key: settings for key, (_, settings) in runs_by_key.items() if key not in results}
+    say(f"{len(runs_by_key)} runs, {len(runs_by_key) - len(pending_runs)} of them done")
+    results |= {run.key: run for run in shown(compute(pending_runs, folder, jobs or free_cores()), len(pending_runs))}
     errors = defaultdict[Place, tuple[float, ...]](tuple)
-    for key, (cell, _) in wanted.items():
-        rows = [row for row in done[key].rows if not row["byzantine"]]
-        if not rows and Kind.DIVERGED not in done[key].kinds:
-            raise ConfigError(f"{cell[0]!r} cannot run: {done[key].why}")
-        measured = [row.get("test_error", row.get("test_rmse")) for row in rows]
-        finite = [error for error in measured if error is not None]
-        errors[cell] += (float(np.mean(finite)) if finite and len(finite) == len(measured) else np.inf,)
+    for key, (cell, _) in runs_by_key.items():
+        rows = [row for row in results[key].rows if not row["byzantine"]]
+        if not rows and Kind.DIVERGED not in results[key].kinds:
+            raise ConfigError(f"{cell[0]!r} cannot run: {results[key].why}")
+        rank_errors = [row.get("test_error", row.get("test_rmse")) for row in rows]
+        finite_errors = [error for error in rank_errors if error is not None]
+        errors[cell] += (
+            float(np.mean(finite_errors)) if finite_errors and len(finite_errors) == len(rank_errors) else np.inf,
+        )
     return errors

@@ -18,7 +18,7 @@ __all__ = ["print_list"]
 
 METHOD = "algorithm"
 LETTERS = {option: option[0].upper() for option in (*OPTIONS, OWN_LOOP)}
-"""option that a method may accept -> its letter in the list"""
+"""The letter that stands in the list for each option that a method may accept."""
 _KINDS = {
     "algorithm": "methods; those to try first are below",
     "topology": "graphs; against Byzantine ranks take random-regular:d=6",
@@ -36,49 +36,54 @@ _KINDS = {
     "weights": "weights of the neighbours in an average",
     "shift": "changes of the features from rank to rank",
 }
-"""The kinds in the order of the overview, and what each is for."""
+"""The purpose of each kind of component, in the order of the overview."""
 
 
 def print_list(kind: str | None, as_json: bool, everything: bool = False) -> None:
-    """Print the components of one kind, ``everything``, or else an overview."""
+    """Print the components of one ``kind``, those of all kinds if ``everything``, or else an overview."""
     if not (kind or as_json or everything):
         _print_overview()
         return
-    chosen = [kind_of(kind)] if kind else kinds()
+    selected_kinds = [kind_of(kind)] if kind else kinds()
     if as_json:
-        print_json({each: [_page_as_json(page) for page in _read_pages(each)] for each in chosen})
+        print_json(
+            {
+                component_kind: [_page_as_json(page) for page in _read_pages(component_kind)]
+                for component_kind in selected_kinds
+            }
+        )
         return
-    for number, each in enumerate(chosen):
+    for number, component_kind in enumerate(selected_kinds):
         if number:
             click.echo()
-        if each == METHOD:
+        if component_kind == METHOD:
             _print_methods(with_options=bool(kind))
-        elif each == "attack":
+        elif component_kind == "attack":
             _print_attacks()
         else:
-            title = "task, the kind that --loss takes" if each == "task" else each
-            print_table(title, [(page.name, page.summary) for page in _read_pages(each)])
+            title = "task, the kind that --loss takes" if component_kind == "task" else component_kind
+            print_table(title, [(page.name, page.summary) for page in _read_pages(component_kind)])
 
 
 def _print_overview() -> None:
-    about = _KINDS | {kind: "" for kind in kinds() if kind not in _KINDS}
-    rows = [("loss" if kind == "task" else kind, f"{len(names(kind)):3}", text) for kind, text in about.items()]
+    purposes = _KINDS | {kind: "" for kind in kinds() if kind not in _KINDS}
+    rows = [("loss" if kind == "task" else kind, f"{len(names(kind)):3}", text) for kind, text in purposes.items()]
     print_table("Kinds of components", rows)
     click.echo()
     print_table("Recommended methods", list(RECOMMENDATIONS.items()))
     click.echo()
-    further = "'dmtl list KIND' names all of a kind, 'dmtl list --all' everything, and 'dmtl show NAME' explains one."
-    for line in fold(further, width()):
+    hint = "'dmtl list KIND' names all of a kind, 'dmtl list --all' everything, and 'dmtl show NAME' explains one."
+    for line in fold(hint, width()):
         click.echo(line)
 
 
 def _list_options(page: Page) -> list[str] | None:
-    """Return the options that a method accepts; None if it cannot be imported or needs settings."""
+    """Return the options that a method accepts, or None if it cannot be imported or needs settings."""
     return accepted(page.name) if page.component else None
 
 
 def _print_methods(with_options: bool) -> None:
-    """Print the methods by family, and what their marks mean."""
+    """Print the methods by family, followed by a legend of their marks."""
     for family in families(METHOD):
         _print_heading(f"{METHOD}, {family.name}: {family.about}")
         pages = [read(METHOD, name) for name in family.members]
@@ -98,7 +103,7 @@ def _print_methods(with_options: bool) -> None:
 
 
 def _print_attacks() -> None:
-    """Print the attacks by what the attacker knows with their default settings, from the least to the most."""
+    """Print the attacks, grouped by the attacker's knowledge under their default settings, from least to most."""
     groups: dict[str, list[Page]] = {knowledge: [] for knowledge in KNOWLEDGE.values()}
     for page in _read_pages("attack"):
         groups.setdefault(read_knowledge(page), []).append(page)
@@ -115,10 +120,12 @@ def _print_heading(text: str) -> None:
 
 
 def _mark(page: Page) -> str:
+    """Return the name of a component, followed by an asterisk if it is recommended."""
     return f"{page.name} *" if is_recommended(page.kind, page.name) else page.name
 
 
 def _format_options(page: Page) -> str:
+    """Return one character per option: its letter if the method accepts it, "-" if not, and "?" if that is unknown."""
     options = _list_options(page)
     if options is None:
         return "?" * len(LETTERS)
@@ -126,7 +133,7 @@ def _format_options(page: Page) -> str:
 
 
 def _read_pages(kind: str) -> list[Page]:
-    """Return the pages of all components of a kind; for topologies, the bundled graphs too."""
+    """Return the pages of all components of a kind, sorted by name. Topologies include the bundled graphs."""
     pages = [read(kind, name) for name in names(kind)]
     if kind == "topology":
         sources = bundled_sources()
@@ -140,4 +147,4 @@ def _page_as_json(page: Page) -> dict[str, Any]:
         entry["family"] = family
     if page.kind == METHOD:
         entry |= {"recommended": is_recommended(page.kind, page.name), "accepts": _list_options(page)}
-    return entry | {"settings": [each._asdict() for each in page.settings]}
+    return entry | {"settings": [setting._asdict() for setting in page.settings]}

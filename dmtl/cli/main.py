@@ -21,7 +21,7 @@ GROUPS = {
     "Runs in progress and their files": ("watch", "rejoin", "timeline", "unpack"),
     "Several machines": ("launch", "slurm", "pbs", "lsf"),
 }
-"""the commands by subject, the first ones first"""
+"""The commands by subject, in the order in which a new user needs them."""
 _PLACES = {
     **{name: f"models:{name}" for name in ("export", "fit", "predict", "summary")},
     **{name: f"runs:{name}" for name in ("rejoin", "report", "run", "timeline", "unpack", "watch")},
@@ -29,7 +29,7 @@ _PLACES = {
     **{name: f"studies:{name}" for name in ("leaderboard", "reproduce", "study")},
     **{name: f"clusters:{name}" for name in ("launch", "lsf", "pbs", "slurm")},
     "list": "catalogue:list_components",
-    "join": "runs:rejoin",  # That is its former name; ``dmtl.join`` is something else.
+    "join": "runs:rejoin",  # This is the former name of rejoin; ``dmtl.join`` is something else.
 }
 """The module of ``_commands/`` and the function of each command."""
 
@@ -50,13 +50,15 @@ class _Commands(Mapping[str, click.Command]):
 
 
 class _Grouped(click.Group):
+    """A click group whose help lists the commands by subject."""
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the commands of each group, with the first sentences of their descriptions."""
-        longest = max(map(len, self.commands))
+        name_width = max(map(len, self.commands))
         for title, names in GROUPS.items():
             with formatter.section(title):
-                texts = [self.commands[name].get_short_help_str(formatter.width - longest - 6) for name in names]
-                formatter.write_dl([(name.ljust(longest), text) for name, text in zip(names, texts, strict=True)])
+                texts = [self.commands[name].get_short_help_str(formatter.width - name_width - 6) for name in names]
+                formatter.write_dl([(name.ljust(name_width), text) for name, text in zip(names, texts, strict=True)])
 
 
 @click.group(

@@ -27,10 +27,10 @@ _ALL_OPTIONS = "dmtl.help_all"
 
 
 class Sectioned(click.Command):
-    """A command whose help has the options that describe an experiment by subject.
+    """A command whose help groups the options of an experiment by subject.
 
-    ``--help`` shows its own options and the ``common`` ones of an experiment, but no ``rare`` one; ``--help-all``
-    shows all. Both are names of parameters.
+    ``--help`` shows the command's own options and the ``common`` ones of an experiment, except those in ``rare``.
+    ``--help-all`` shows all options. ``common`` and ``rare`` contain names of parameters.
     """
 
     def __init__(
@@ -52,15 +52,15 @@ class Sectioned(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the arguments, in which an option may have the name that other programs give it."""
-        known = {flag for param in self.params for flag in (*param.opts, *param.secondary_opts)}
-        return super().parse_args(ctx, respell_options(args, known))
+        valid_flags = {flag for param in self.params for flag in (*param.opts, *param.secondary_opts)}
+        return super().parse_args(ctx, respell_options(args, valid_flags))
 
     def get_help(self, ctx: click.Context) -> str:
         """Return the help, in which no name of a component is broken at its hyphen."""
         return super().get_help(ctx).replace(_UNBROKEN_HYPHEN, "-")
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the options under the titles of their sections, its own ones first."""
+        """Write the options under the titles of their sections, beginning with the command's own options."""
         sections: dict[str, list[tuple[str, str]]] = {"Options": []}
         subjects = {
             param.name: title
@@ -68,7 +68,7 @@ class Sectioned(click.Command):
             for option in options
             for param in option(lambda: None).__click_params__
         }
-        hidden = 0
+        hidden_count = 0
         for param in self.get_params(ctx):
             if isinstance(param, click.Argument) or not (record := param.get_help_record(ctx)):
                 continue
@@ -76,17 +76,17 @@ class Sectioned(click.Command):
             if is_common or ctx.meta.get(_ALL_OPTIONS):
                 sections.setdefault(subjects.get(param.name, "Options"), []).append(record)
             else:
-                hidden += 1
+                hidden_count += 1
         for title, records in sections.items():
             with formatter.section(title):
                 formatter.write_dl([(flags, text.replace("-", _UNBROKEN_HYPHEN)) for flags, text in records])
-        if hidden:
+        if hidden_count:
             formatter.write_paragraph()
-            formatter.write_text(f"'{ctx.command_path} --help-all' shows {hidden} more options.")
+            formatter.write_text(f"'{ctx.command_path} --help-all' shows {hidden_count} more options.")
 
 
-def _print_all_help(context: click.Context, _: click.Parameter, given: bool) -> None:
-    if given and not context.resilient_parsing:
+def _print_all_help(context: click.Context, _: click.Parameter, is_requested: bool) -> None:
+    if is_requested and not context.resilient_parsing:
         context.meta[_ALL_OPTIONS] = True
         click.echo(context.get_help())
         context.exit()
@@ -153,47 +153,59 @@ def reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
 
     from dmtl.experiment.settings import gathered
 
-    given = {key: value for key, value in flags.items() if value is not None and value != ()}
-    path = given.get("config")
-    resume = given.pop("resume", None)
-    granted = given.pop("trust_code", False)
+    stated_options = {key: value for key, value in flags.items() if value is not None and value != ()}
+    path = stated_options.get("config")
+    resume = stated_options.pop("resume", None)
+    has_consent = stated_options.pop("trust_code", False)
 
-    def read() -> dict[str, Any]:
-        stored = None
+    def read_settings() -> dict[str, Any]:
+        saved_run_settings = None
         if resume:
             from dmtl.results._submission import check_experiment, get_submitted_experiment
             from dmtl.results.checkpoints import saved_settings
 
-            stored = {**saved_settings(Path(resume)), "out": resume}
-        if path or resume or "start_from" in given or "assignments" in given:
-            typed = [value for key, value in given.items() if key not in ("config", "assignments")]
-            texts = [str(value) for value in (*typed, *given.get("assignments", ()))]
-            check_code([Path(path)] if path else [], texts, granted, Path(resume, "config.toml") if resume else None)
-        raw = gathered({key: value for key, value in given.items() if key not in SHORTHANDS}, stored)
-        raw = expand_shorthands(raw, given)
+            saved_run_settings = {**saved_settings(Path(resume)), "out": resume}
+        if path or resume or "start_from" in stated_options or "assignments" in stated_options:
+            typed_values = [value for key, value in stated_options.items() if key not in ("config", "assignments")]
+            texts = [str(value) for value in (*typed_values, *stated_options.get("assignments", ()))]
+            check_code(
+                [Path(path)] if path else [], texts, has_consent, Path(resume, "config.toml") if resume else None
+            )
+        settings = gathered(
+            {key: value for key, value in stated_options.items() if key not in SHORTHANDS}, saved_run_settings
+        )
+        settings = expand_shorthands(settings, stated_options)
         if resume and (experiment := get_submitted_experiment()):
             check_experiment(Path(resume), experiment)
-        return raw
+        return settings
 
-    return read
+    return read_settings
 
 
-def check_code(files: list[Path], typed: list[str], granted: bool, resumed: Path | None = None) -> None:
-    """Ask for the user's consent to code that these files or any stored run name, until the command has ended."""
+def check_code(
+    files: list[Path], typed_values: list[str], has_consent: bool, resumed_config: Path | None = None
+) -> None:
+    """Require the user's consent to code that ``files`` or any stored run name, until the command has ended.
+
+    Code in the command-line values ``typed_values`` needs none. ``has_consent`` says whether --trust-code was given,
+    and ``resumed_config`` is the configuration file of the run that is resumed.
+    """
     from dmtl.cli._trust import Trust
     from dmtl.experiment._stored_code import asking_for_consent
     from dmtl.places import checked
 
     if context := click.get_current_context(silent=True):
-        trust = Trust(files, typed, granted, bool(context.params.get("quiet")), resumed)
+        trust = Trust(files, typed_values, has_consent, bool(context.params.get("quiet")), resumed_config)
         context.with_resource(checked(trust))
         context.with_resource(asking_for_consent(trust.ask))
 
 
 def confirm_code_in(settings: Mapping[str, Any]) -> bool:
-    """Ask now for consent to the code in some settings, after ``check_code``, and return whether there is any.
+    """Ask now for consent to the code that settings name, and return whether there is any.
 
-    A command does so before it gives ``--trust-code`` to other processes, which have no terminal to ask on.
+    Call ``check_code`` first.
+
+    A command asks in this way before it gives ``--trust-code`` to other processes, which have no terminal to ask on.
     """
     from dmtl.experiment._stored_code import list_import_paths
     from dmtl.places import run_checks

@@ -1,4 +1,4 @@
-"""``dmtl predict``: what the models of a finished run say about new rows."""
+"""``dmtl predict``: predicts new rows with the models of a finished run."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from dmtl.results.folder import writing
 __all__ = ["print_predictions"]
 
 BLOCK = 2**14
-"""rows that are written at a time"""
+"""The number of rows that are written at a time."""
 
 
 def print_predictions(
@@ -54,12 +54,13 @@ def print_predictions(
     interval: float | None = None,
     conformal: bool = False,
 ) -> None:
-    """Write a line for each row of ``data``, which is given as to ``dmtl run``; ``out`` empty: to standard output.
+    """Write a CSV line with the prediction for each row of ``data`` to the file ``out``, or else to standard output.
 
-    ``task`` empty: the rows name their tasks as those of the run did, or there is a common model. ``keep`` are columns
-    to copy, joined by +, besides those that identify rows. ``interval`` and ``conformal`` are those of
-    ``Trained.predict``.
-    Raises ResultsError for a folder without models, and ConfigError for data that do not fit to them.
+    ``data`` is written as for ``dmtl run``. If ``task`` is empty, the rows name their tasks as those of the run did, or
+    there is a common model. ``keep`` has the columns to copy, joined by +, in addition to those that identify rows.
+    ``interval`` and ``conformal`` have the same meaning as in ``Trained.predict``.
+
+    Raises ResultsError for a folder without models, and ConfigError for data that do not fit the models.
     """
     run = Trained(Path(folder))
     for note in get_file_notes(run):
@@ -67,44 +68,44 @@ def print_predictions(
     source = make("data", {"encoding": encoding} | file_spec(data))
     check_interval(run, interval, conformal)
     schema = run.facts.schema
-    asked = [*map(tidy, name_list(keep))]
-    own = [*schema.drop, schema.group] if schema else []
-    how = reading_for(run.facts, source.reading._replace(names=(*asked, *own)))
+    requested_columns = [*map(tidy, name_list(keep))]
+    unused_columns = [*schema.drop, schema.group] if schema else []
+    options = reading_for(run.facts, source.reading._replace(names=(*requested_columns, *unused_columns)))
     if schema and not schema.bare_gaps and "NA" in run.tasks:
-        how = how._replace(bare_gaps=False)
+        options = options._replace(bare_gaps=False)
     task = task if task in run.tasks else name_task(run.facts, tidy(task))
-    how = how._replace(site=task, model_names={how.task: choice_of(run).names})
-    tables = _read_tables(source, len(run.tasks), how)
+    options = options._replace(site=task, model_names={options.task: choice_of(run).names})
+    tables = _read_tables(source, len(run.tasks), options)
     notes = list(dict.fromkeys(note for table in tables for note in table.notes))
-    parts = [rows_of(run.facts, table, how, notes) for table in tables]
+    parts = [rows_of(run.facts, table, options, notes) for table in tables]
     counts = [part.shape[0] for part in parts]
     rows = parts.pop() if len(parts) == 1 else stacked(parts)
     starts = np.cumsum([0, *counts])
-    exposures = [exposure_of(table, how, count, notes) for table, count in zip(tables, counts, strict=True)]
-    exposure = np.concatenate([part for part in exposures if part is not None]) if how.exposure else None
+    exposures = [exposure_of(table, options, count, notes) for table, count in zip(tables, counts, strict=True)]
+    exposure = np.concatenate([part for part in exposures if part is not None]) if options.exposure else None
 
     def describe_row(row: int) -> str:
-        at = int(np.searchsorted(starts, row, side="right")) - 1
-        return tables[at].row(row - starts[at])
+        table_index = int(np.searchsorted(starts, row, side="right")) - 1
+        return tables[table_index].row(row - starts[table_index])
 
     tasks = Text.joined(
-        [_name_tasks(run, table, how, task, count) for table, count in zip(tables, counts, strict=True)]
+        [_name_tasks(run, table, options, task, count) for table, count in zip(tables, counts, strict=True)]
     )
-    if not (task or how.former or how.task in how.text):
+    if not (task or options.former or options.task in options.text):
         tasks = respell_tasks(choice_of(run).names or run.tasks, tasks)
     columns: dict[str, Any] = {"task": tasks} if not task and tasks.values != [""] else {}
-    if schema and tasks.values == [""] and (first := _first_of_equals(run)):
-        notes.append(f"the ranks shared one data set, and the model of {first!r} predicts; --task chooses another")
-        tasks = Text.repeated(first, len(tasks))
+    if schema and tasks.values == [""] and (first_rank := _first_of_equals(run)):
+        notes.append(f"the ranks shared one data set, and the model of {first_rank!r} predicts; --task chooses another")
+        tasks = Text.repeated(first_rank, len(tasks))
     targets = schema.targets if schema and len(schema.targets) > 1 and task not in run.tasks else ()
     for target in targets or [""]:
         new_rows = NewRows(
             rows, _select_answerable(run, tasks.with_suffix(target), describe_row, notes), exposure, describe_row
         )
-        new_rows = with_offset(run.facts, new_rows, tables, how)
-        named = name_list(run.facts.target)
-        one = run.model(task).facts.label if len(named) > 1 and task else "+".join(named)
-        heading = target or one or "prediction"
+        new_rows = with_offset(run.facts, new_rows, tables, options)
+        target_names = name_list(run.facts.target)
+        target_label = run.model(task).facts.label if len(target_names) > 1 and task else "+".join(target_names)
+        heading = target or target_label or "prediction"
         bounds = {} if interval is None else bound_rows(run, new_rows, interval, conformal, notes)
         if targets:
             bounds = {f"{end}({target})": values for end, values in bounds.items()}
@@ -112,15 +113,15 @@ def print_predictions(
         columns |= _make_columns(run, heading, predict_rows(run, new_rows), bool(targets)) | bounds
         notes += describe_extrapolation(run.model, rows, new_rows.tasks, describe_row)
     if interval is not None and run.classes:
-        which = f"p({run.classes[1]})" if len(run.classes) == 2 else "the probability of the predicted class"
-        notes.append(f"low and high bound {which}")
-    for name in _choose_copied(tables, how, asked, own):
-        copies = [_copy(table, name, count, how) for table, count in zip(tables, counts, strict=True)]
+        probability_name = f"p({run.classes[1]})" if len(run.classes) == 2 else "the probability of the predicted class"
+        notes.append(f"low and high bound {probability_name}")
+    for name in _choose_copied(tables, options, requested_columns, unused_columns):
+        copies = [_copy(table, name, count, options) for table, count in zip(tables, counts, strict=True)]
         columns[f"{name} (given)" if name in columns else name] = Text.joined(copies)
     for note in dict.fromkeys(notes):
         say(note)
     if not out:
-        if isinstance(sys.stdout, io.TextIOWrapper):  # The same bytes as in a file, whatever the locale.
+        if isinstance(sys.stdout, io.TextIOWrapper):  # Write the same bytes as into a file, whatever the locale.
             sys.stdout.reconfigure(encoding="utf-8")
         _write(sys.stdout, columns, rows.shape[0])
         return
@@ -129,25 +130,25 @@ def print_predictions(
         _write(file, columns, rows.shape[0])
 
 
-def _read_tables(source: File, ranks: int, how: Reading) -> list[Table]:
-    """Return the tables; each file of a folder is named as its task."""
+def _read_tables(source: File, ranks: int, options: Reading) -> list[Table]:
+    """Return the tables of a source. A table without a name of its own is named after the task of its file."""
     files, notes = source.files(ranks)
-    named = [
+    tables = [
         table._replace(name=table.name or name)
         for name, file in files.items()
-        for table in read(file, how._replace(site=name))
+        for table in read(file, options._replace(site=name))
     ]
     path = source.place(0)
-    first, *others = named or read(path, how._replace(site=how.site or tidy(stem(path))))
-    return [first._replace(notes=(*notes, *first.notes)), *others]
+    first_table, *other_tables = tables or read(path, options._replace(site=options.site or tidy(stem(path))))
+    return [first_table._replace(notes=(*notes, *first_table.notes)), *other_tables]
 
 
-def _name_tasks(run: Trained, table: Table, how: Reading, task: str, count: int) -> Text:
-    """Return the task of each row: as given, as in its column, or that of its file or sheet."""
-    if not task and how.task in table.columns:
-        column = names_in(table, how.task)
+def _name_tasks(run: Trained, table: Table, options: Reading, task: str, count: int) -> Text:
+    """Return the task of each row, which is ``task`` if given, or else comes from the task column, sheet or file."""
+    if not task and options.task in table.columns:
+        column = names_in(table, options.task)
         if len(column) != count:
-            raise ConfigError(f"{table.at(how.task)} has {len(column)} rows and the features have {count}.")
+            raise ConfigError(f"{table.at(options.task)} has {len(column)} rows and the features have {count}.")
         return column
     name = task or table.name
     if not name and run.facts.schema and (file := tidy(stem(Path(table.file)))) in run.tasks:
@@ -156,7 +157,10 @@ def _name_tasks(run: Trained, table: Table, how: Reading, task: str, count: int)
 
 
 def _first_of_equals(run: Trained) -> str:
-    """Return the first honest rank, where ranks had parts of one data set and have ended with different models."""
+    """Return the name of the first honest rank if the ranks shared one data set but have no common model.
+
+    Otherwise, return an empty string.
+    """
     if all(name == f"rank {rank}" for rank, name in enumerate(run.tasks)):
         try:
             run.model()
@@ -168,77 +172,92 @@ def _first_of_equals(run: Trained) -> str:
 def _select_answerable(
     run: Trained, tasks: Text, describe_row: Callable[[int], str], notes: list[str]
 ) -> dict[str, NDArray[np.int64]]:
-    """Return the rows of each task that a model answers for, and add to ``notes``.
+    """Return the row indices of each task that has a model, and append remarks on the tasks to ``notes``.
 
     Raises ConfigError for a task without a model, unless the run or this folder is known to have only some tasks.
     """
     rows = rows_by_task(tasks)
-    partial = run.facts.chosen or len(run.tasks) < run.facts.ranks
-    refused = dict[str, ConfigError]()
+    has_partial_models = run.facts.chosen or len(run.tasks) < run.facts.ranks
+    errors = dict[str, ConfigError]()
     for name in rows:
         try:
             run.model(name)
         except ConfigError as error:
-            refused[name] = error
-            if not partial:
+            errors[name] = error
+            if not has_partial_models:
                 break
-    if refused:
-        name, reason = next(iter(refused.items()))
-        if len(refused) == len(rows) or not partial:
-            where = f"{describe_row(int(rows[name][0]))}: " if len(rows) > 1 else ""
-            raise ConfigError(f"{where}{reason}")
-        count = sum(len(rows.pop(name)) for name in refused)
-        here = "" if run.facts.chosen else " in this folder"
-        notes.append(f"rows without a prediction, of tasks such as {shown(name)} that have no model{here}: {count}")
+    if errors:
+        name, reason = next(iter(errors.items()))
+        if len(errors) == len(rows) or not has_partial_models:
+            row_prefix = f"{describe_row(int(rows[name][0]))}: " if len(rows) > 1 else ""
+            raise ConfigError(f"{row_prefix}{reason}")
+        count = sum(len(rows.pop(name)) for name in errors)
+        scope = "" if run.facts.chosen else " in this folder"
+        notes.append(f"rows without a prediction, of tasks such as {shown(name)} that have no model{scope}: {count}")
     notes += choice_of(run).describe_new(rows)
     return rows
 
 
-def _make_columns(run: Trained, target: str, outputs: Mat, several: bool) -> dict[str, Any]:
-    """Return the prediction, and the probability of each class."""
+def _make_columns(run: Trained, target: str, outputs: Mat, has_several_targets: bool) -> dict[str, Any]:
+    """Return the output columns, with the prediction and, for a classifier, the probability of each class.
+
+    ``has_several_targets`` says whether the run has several targets, so that a probability's heading must name its
+    target.
+    """
     if not run.classes:
         return {target: outputs}
     if run.facts.schema and run.facts.schema.has_totals:
         return {f"p({run.classes[1]})": outputs[:, 1]}
-    chosen = np.where(np.isnan(outputs[:, 0]), len(run.classes), outputs.argmax(axis=1))
-    prefix = f"{target}=" if several else ""
-    shares = {f"p({prefix}{kind})": outputs[:, index] for index, kind in enumerate(run.classes)}
-    return {target: Text([*run.classes, ""], chosen)} | shares
+    class_indices = np.where(np.isnan(outputs[:, 0]), len(run.classes), outputs.argmax(axis=1))
+    prefix = f"{target}=" if has_several_targets else ""
+    probabilities = {f"p({prefix}{class_name})": outputs[:, index] for index, class_name in enumerate(run.classes)}
+    return {target: Text([*run.classes, ""], class_indices)} | probabilities
 
 
-def _choose_copied(tables: Sequence[Table], how: Reading, asked: Sequence[str], own: Sequence[str]) -> list[str]:
-    """Return the columns to copy: those asked for, those that the run dropped or grouped by, and identifiers."""
-    having = dict.fromkeys(name for table in tables for name, one in table.columns.items() if one.ndim == 1)
-    for name in asked:
-        if name not in having:
+def _choose_copied(
+    tables: Sequence[Table], options: Reading, requested_columns: Sequence[str], unused_columns: Sequence[str]
+) -> list[str]:
+    """Return the names of the input columns to copy to the output.
+
+    These are the ``requested_columns``, the ``unused_columns`` that the run dropped or grouped by, and identifiers.
+    """
+    available_columns = dict.fromkeys(
+        name for table in tables for name, column in table.columns.items() if column.ndim == 1
+    )
+    for name in requested_columns:
+        if name not in available_columns:
             tables[0].get(name, "")
-    used = {how.task, how.exposure, *how.features, *how.targets}
+    model_columns = {options.task, options.exposure, *options.features, *options.targets}
     return [
         name
-        for name in having
-        if name in asked or (name not in used and not how.former and (name in own or IDENTIFIER.fullmatch(name)))
+        for name in available_columns
+        if name in requested_columns
+        or (name not in model_columns and not options.former and (name in unused_columns or IDENTIFIER.fullmatch(name)))
     ]
 
 
-def _copy(table: Table, name: str, count: int, how: Reading) -> Text:
+def _copy(table: Table, name: str, count: int, options: Reading) -> Text:
+    """Return a column as text, with codes replaced by their labels. A missing column gives ``count`` empty cells."""
     column = table.columns.get(name)
     if column is None or column.shape != (count,):
         return Text.repeated("", count)
     cells = Text.of(column if isinstance(column, Text) or column.dtype.kind in "biuf" else column.astype(str))
-    return cells if name == how.task else cells.mapped(table.get_codebook(name).name_codes(cells.values).__getitem__)
+    return (
+        cells if name == options.task else cells.mapped(table.get_codebook(name).name_codes(cells.values).__getitem__)
+    )
 
 
 def _write(file: TextIO, columns: dict[str, Any], count: int) -> None:
-    """Write a table with a header."""
+    """Write ``count`` rows of the columns as CSV, with a header. NaN is written as an empty cell."""
     writer = csv.writer(file, lineterminator="\n")
     writer.writerow(map(csv_cell, columns))
-    texts = {name: [*map(csv_cell, one.values)] for name, one in columns.items() if isinstance(one, Text)}
+    texts = {name: [*map(csv_cell, column.values)] for name, column in columns.items() if isinstance(column, Text)}
 
-    def cells(name: str, rows: slice) -> Iterable[str]:
+    def format_cells(name: str, rows: slice) -> Iterable[str]:
         if name in texts:
             return map(texts[name].__getitem__, columns[name].codes[rows].tolist())
-        form = ".6g" if name.startswith("p(") else ""
-        return ("" if value != value else format(value, form) for value in columns[name][rows].tolist())
+        number_format = ".6g" if name.startswith("p(") else ""
+        return ("" if value != value else format(value, number_format) for value in columns[name][rows].tolist())
 
     for start in range(0, count, BLOCK):
-        writer.writerows(zip(*(cells(name, slice(start, start + BLOCK)) for name in columns), strict=True))
+        writer.writerows(zip(*(format_cells(name, slice(start, start + BLOCK)) for name in columns), strict=True))

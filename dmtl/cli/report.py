@@ -65,32 +65,36 @@ def print_report(
 ) -> None:
     """Print the results of the runs in ``folders``; with ``html`` or a folder ``out``, write the page as well.
 
-    Without ``everything`` the terminal gets one table and the answer in words.
+    Without ``everything``, only the overview table and the conclusions in words are printed.
     Raises ResultsError for a folder without a run, and ConfigError if a package for figures is missing.
     """
     runs = [read_run(folder) for folder in folders]
     summaries, warnings = compare(runs)
-    table = grid(summaries)
-    fitted = read_fitted(runs, [summary.name for summary in summaries]) if as_json or len(runs) <= MANY_RUNS else []
-    sentences = [sentence for fit in fitted for sentence in fit.describe()]
+    error_grid = grid(summaries)
+    fits = read_fitted(runs, [summary.name for summary in summaries]) if as_json or len(runs) <= MANY_RUNS else []
+    sentences = [sentence for fit in fits for sentence in fit.describe()]
     sentences += [*answers(summaries), *baseline_advice(runs, summaries)]
     if len(runs) <= MANY_RUNS:
-        sentences += [text for run, one in zip(runs, summaries, strict=True) for text in describe_tuning(run, one.name)]
+        sentences += [
+            text
+            for run, run_report in zip(runs, summaries, strict=True)
+            for text in describe_tuning(run, run_report.name)
+        ]
     for sentence in warnings:
         say(sentence, warning=True)
     if as_json:
-        flagged = {
-            fit.name: [{"name": task.name, "reason": task.reason} for task in fit.model.flagged] for fit in fitted
+        flagged_tasks = {
+            fit.name: [{"name": task.name, "reason": task.reason} for task in fit.model.flagged] for fit in fits
         }
         document = {
             "version": 2,
             "warnings": warnings,
-            "runs": [summary.plain() | {"flagged": flagged.get(summary.name, [])} for summary in summaries],
-            "grid": table and table.plain(),
+            "runs": [summary.plain() | {"flagged": flagged_tasks.get(summary.name, [])} for summary in summaries],
+            "grid": error_grid and error_grid.plain(),
         }
         print(json.dumps(in_report(document), indent=1))
     else:
-        _print_tables(summaries, table, sentences, everything, any(map(trust_varies, runs)))
+        _print_tables(summaries, error_grid, sentences, everything, any(map(trust_varies, runs)))
         if request.metric not in ("", "gap", "objective"):
             print(f"\n{request.metric}, mean over honest ranks:")
             for run, summary in zip(runs, summaries, strict=True):
@@ -109,16 +113,17 @@ def print_report(
         request.write(sources, folder)
     if html or (out and not request.plots):
         with_trust = any(run.byzantine or trust_varies(run) for run in runs)
-        written = [] if table and len(runs) > MANY_RUNS else request.write_all(sources, folder, with_trust)
+        pictures = [] if error_grid and len(runs) > MANY_RUNS else request.write_all(sources, folder, with_trust)
         titles = name_by_settings(runs, names)
         if titles != names:
             summaries, warnings = compare(runs, titles)
-            fitted = read_fitted(runs, titles) if fitted else []
-        page = write_page(runs, summaries, table, warnings, folder, fitted, written)
+            fits = read_fitted(runs, titles) if fits else []
+        page = write_page(runs, summaries, error_grid, warnings, folder, fits, pictures)
         print(f"page with figures: {page}", file=sys.stderr if as_json else sys.stdout)
 
 
 def _average_metric(run: Run, summary: RunReport, metric: str) -> float | None:
+    """Return the mean of a metric's last values over the honest ranks, or None if there is no such value."""
     if metric == "disagreement":
         return summary.disagreement
     if metric == "accuracy" and summary.metric == "test_error":
@@ -128,91 +133,101 @@ def _average_metric(run: Run, summary: RunReport, metric: str) -> float | None:
 
 
 def _arrange_lines(runs: Sequence[Run], names: Sequence[str], request: Request) -> list[Source]:
-    """Return the lines of the figures. ``--label`` may refer to a line by its folder or by its settings."""
+    """Return the sources of the figures' curves, with labels. ``--label`` may name a curve by folder or by settings."""
     sources = arrange_runs(runs, names)
-    firsts = {source.line: run for source, run in reversed([*zip(sources, runs, strict=True)])}
-    by_settings = dict(zip(firsts, name_by_settings([*firsts.values()], [*firsts]), strict=True))
-    labels = request.read_labels([*by_settings.values(), *by_settings])
+    first_runs = {source.line: run for source, run in reversed([*zip(sources, runs, strict=True)])}
+    setting_names = dict(zip(first_runs, name_by_settings([*first_runs.values()], [*first_runs]), strict=True))
+    labels = request.read_labels([*setting_names.values(), *setting_names])
     for source in sources:
         label = labels[source.line]
-        source.line = labels[by_settings[source.line]] if label == source.line else label
+        source.line = labels[setting_names[source.line]] if label == source.line else label
     return sources
 
 
 def _print_tables(
-    summaries: Sequence[RunReport], table: Grid | None, answer: Sequence[str], everything: bool, with_trust: bool
+    summaries: Sequence[RunReport],
+    error_grid: Grid | None,
+    conclusions: Sequence[str],
+    everything: bool,
+    with_trust: bool,
 ) -> None:
+    """Print the overview and the conclusions, followed by the detailed tables if ``everything``.
+
+    For many runs, the grid of screens and attacks replaces the other tables.
+    """
     output = console()
 
-    def show(columns: Sequence[Column], keys: int = 1) -> None:
+    def print_columns(columns: Sequence[Column], keys: int = 1) -> None:
         for index, part in enumerate(tables(columns, output.width, keys)):
             if index:
                 output.print()
             output.print(part)
 
-    def explain(sentences: Sequence[str]) -> None:
+    def print_legend(sentences: Sequence[str]) -> None:
         for sentence in filter(None, sentences):
             output.print(fold_to_terminal(sentence, "  "), style="dim")
 
-    tested = [summary.test_set for summary in summaries if summary.metric]
-    test_sets = describe_test_sets(tested) if tested else ""
-    grid_only = table if len(summaries) > MANY_RUNS else None
-    show(_grid(grid_only) if grid_only else _overview(summaries))
+    run_test_sets = [summary.test_set for summary in summaries if summary.metric]
+    test_sets = describe_test_sets(run_test_sets) if run_test_sets else ""
+    main_grid = error_grid if len(summaries) > MANY_RUNS else None
+    print_columns(_grid(main_grid) if main_grid else _overview(summaries))
     output.print()
-    if not grid_only and any(summary.classes for summary in summaries):
-        show(_classes(summaries))
+    if not main_grid and any(summary.classes for summary in summaries):
+        print_columns(_classes(summaries))
         output.print()
-    for sentence in answer:
+    for sentence in conclusions:
         opening, *findings = sentence.split("\n")
         output.print(fold_to_terminal(opening, "  "))
         for finding in findings:
             output.print(fold_to_terminal(f"  - {finding}", "    "))
     defences = {summary.name: summary.defence for summary in summaries if summary.defence}
-    for name, defence in defences.items() if (everything and not grid_only) or len(defences) == 1 else ():
+    for name, defence in defences.items() if (everything and not main_grid) or len(defences) == 1 else ():
         title = in_lines(f"defence of {name}", most=output.width)
         output.print(f"\n{title}\n{defence.format_table()}", soft_wrap=True)
-    if grid_only:
-        explain([COST, grid_only.explain_brackets(), held_out_note(summaries), test_sets])
+    if main_grid:
+        print_legend([COST, main_grid.explain_brackets(), held_out_note(summaries), test_sets])
         output.print(f"{len(summaries)} runs: --json and the page of --html list them one by one.")
         return
     if not everything:
         error = f"error: {_metrics(summaries)}, mean over honest ranks. --all shows more tables."
-        explain([held_out_note(summaries), error if tested else "", test_sets])
+        print_legend([held_out_note(summaries), error if run_test_sets else "", test_sets])
         return
     output.print()
     shares = status_shares(summaries)
     details = (_errors(summaries), _traffic(summaries, with_trust), _online(summaries), _message_status(shares))
-    for columns in (*details, _grid(table) if table else []):
+    for columns in (*details, _grid(error_grid) if error_grid else []):
         if columns:
-            show(columns, 2 if columns[0].head == "messages of" else 1)
+            print_columns(columns, 2 if columns[0].head == "messages of" else 1)
             output.print()
-    explain(
+    print_legend(
         [
             *_explanations(summaries),
             test_sets,
             held_out_note(summaries),
             STATUS if shares else "",
-            COST if table else "",
-            table.explain_brackets() if table else "",
+            COST if error_grid else "",
+            error_grid.explain_brackets() if error_grid else "",
         ]
     )
 
 
 def _overview(summaries: Sequence[RunReport]) -> list[Column]:
-    """Return a table with a row per run: what it reached, and how."""
-    gains = [_colour_gain(one.gain, one.classes.gain if one.classes else None) for one in summaries]
+    """Return the columns of a table with a row per run, which shows its errors, method, screen and attack."""
+    gains = [_colour_gain(summary.gain, summary.classes.gain if summary.classes else None) for summary in summaries]
     attacks = [
-        f"{one.byzantine} {short(one.attack.replace(' ', '+'))}".replace("+", " ") if one.byzantine else "none"
-        for one in summaries
+        f"{summary.byzantine} {short(summary.attack.replace(' ', '+'))}".replace("+", " ")
+        if summary.byzantine
+        else "none"
+        for summary in summaries
     ]
     return [
         _names(summaries),
-        Column("algorithm", [_method(one) for one in summaries], left=True),
-        _numbers("test\nerror", (one.error for one in summaries)),
-        _numbers("worst", (one.worst for one in summaries)),
+        Column("algorithm", [_method(summary) for summary in summaries], left=True),
+        _numbers("test\nerror", (summary.error for summary in summaries)),
+        _numbers("worst", (summary.worst for summary in summaries)),
         Column("gain", gains),
-        Column("better\n/worse", [_format_changes(one) for one in summaries]),
-        Column("screen", [in_lines(short(one.screen), "+", 13) for one in summaries], left=True),
+        Column("better\n/worse", [_format_changes(summary) for summary in summaries]),
+        Column("screen", [in_lines(short(summary.screen), "+", 13) for summary in summaries], left=True),
         Column("attack", [in_lines(attack, " ", 13) for attack in attacks], left=True),
     ]
 
@@ -224,35 +239,35 @@ def _colour_gain(gain: float | None, log_loss_gain: float | None = None) -> Text
 
 
 def _classes(summaries: Sequence[RunReport]) -> list[Column]:
-    """Return a table of how good the predicted probabilities are."""
-    scored = [(summary, summary.classes) for summary in summaries if summary.classes]
+    """Return the columns of a table about the quality of the predicted class probabilities."""
+    class_reports = [(summary, summary.classes) for summary in summaries if summary.classes]
     return [
-        _names([summary for summary, _ in scored]),
-        _numbers("log\nloss", (classes.log_loss for _, classes in scored)),
-        Column("gain", [_colour_gain(classes.gain) for _, classes in scored]),
-        Column("better\n/worse", [_format_changes(classes) for _, classes in scored]),
-        _numbers("AUC", (classes.auc for _, classes in scored)),
-        _numbers("calibration\nerror", (classes.calibration_error for _, classes in scored)),
+        _names([summary for summary, _ in class_reports]),
+        _numbers("log\nloss", (classes.log_loss for _, classes in class_reports)),
+        Column("gain", [_colour_gain(classes.gain) for _, classes in class_reports]),
+        Column("better\n/worse", [_format_changes(classes) for _, classes in class_reports]),
+        _numbers("AUC", (classes.auc for _, classes in class_reports)),
+        _numbers("calibration\nerror", (classes.calibration_error for _, classes in class_reports)),
     ]
 
 
 def _traffic(summaries: Sequence[RunReport], with_trust: bool) -> list[Column]:
-    """Return a table of the messages and the time of each run."""
+    """Return the columns of a table with the disagreement, trust, message size and wall time of each run."""
     trust = [
-        _numbers("trust\nhonest", (one.trust_honest for one in summaries)),
-        _numbers("trust\nByz.", (one.trust_byzantine for one in summaries)),
+        _numbers("trust\nhonest", (summary.trust_honest for summary in summaries)),
+        _numbers("trust\nByz.", (summary.trust_byzantine for summary in summaries)),
     ]
     return [
         _names(summaries),
-        _numbers("disagree", (one.disagreement for one in summaries)),
+        _numbers("disagree", (summary.disagreement for summary in summaries)),
         *(trust if with_trust else []),
-        _numbers("kB/msg", (one.bytes_per_link and one.bytes_per_link / 1000 for one in summaries)),
-        _numbers("s", (one.seconds for one in summaries)),
+        _numbers("kB/msg", (summary.bytes_per_link and summary.bytes_per_link / 1000 for summary in summaries)),
+        _numbers("s", (summary.seconds for summary in summaries)),
     ]
 
 
 def _names(summaries: Sequence[RunReport]) -> Column:
-    return Column("run", [in_lines(one.name) for one in summaries], left=True)
+    return Column("run", [in_lines(summary.name) for summary in summaries], left=True)
 
 
 def _numbers(head: str, values: Iterable[float | None]) -> Column:
@@ -264,6 +279,7 @@ def _method(summary: RunReport) -> str:
 
 
 def _format_changes(summary: RunReport | Classes) -> str:
+    """Return the numbers of ranks that are better and worse than the baseline, as ``better/worse``."""
     return "-" if summary.improved is None else f"{summary.improved}/{summary.worsened}"
 
 
@@ -272,6 +288,7 @@ def _metrics(summaries: Sequence[RunReport]) -> str:
 
 
 def _explanations(summaries: Sequence[RunReport]) -> list[str]:
+    """Return the sentences of the legend below the detailed tables."""
     metrics = _metrics(summaries)
     sentences = [
         f"attack: number of Byzantine ranks and what they do. error: {metrics}, lower is better; mean and worst over "
@@ -294,21 +311,21 @@ def _explanations(summaries: Sequence[RunReport]) -> list[str]:
 
 
 def _online(summaries: Sequence[RunReport]) -> list[Column]:
-    """Return a table of the runs that learned from a stream; without columns if there are none."""
+    """Return the columns of a table of the runs that learned from a stream, or no columns if there are none."""
     streams = [(summary.name, summary.online) for summary in summaries if summary.online]
     if not streams:
         return []
     heads = ("error", "worst", "last 50\nrounds", "regret,\ncommon model", "regret,\nmodel per rank")
-    rows = [(one.error, one.worst, one.recent, one.regret, one.regret_local) for _, one in streams]
+    rows = [(stream.error, stream.worst, stream.recent, stream.regret, stream.regret_local) for _, stream in streams]
     return [
         Column("new rows", [in_lines(name) for name, _ in streams], left=True),
-        Column("rows", [str(one.rows) for _, one in streams]),
+        Column("rows", [str(stream.rows) for _, stream in streams]),
         *(Column(head, list(map(number, values))) for head, values in zip(heads, zip(*rows, strict=True), strict=True)),
     ]
 
 
 def _message_status(rows: Sequence[StatusShares]) -> list[Column]:
-    """Return a table of how many messages were kept, clipped and rejected."""
+    """Return the columns of a table with the shares of messages that were kept, clipped and rejected."""
     if not rows:
         return []
     return [
@@ -323,24 +340,26 @@ def _message_status(rows: Sequence[StatusShares]) -> list[Column]:
     ]
 
 
-def _grid(table: Grid) -> list[Column]:
-    """Return the table of screens and attacks."""
-    names = list(table.rows)
-    errors = [[table.format_cell(row, column) for column in range(len(table.columns))] for row in range(len(names))]
-    costs = list(table.cost_without_attack)
-    if any(value is not None for value in table.baseline):
+def _grid(error_grid: Grid) -> list[Column]:
+    """Return the columns of a table of errors, with a row per screen and a column per attack."""
+    names = list(error_grid.rows)
+    errors = [
+        [error_grid.format_cell(row, column) for column in range(len(error_grid.columns))] for row in range(len(names))
+    ]
+    costs = list(error_grid.cost_without_attack)
+    if any(value is not None for value in error_grid.baseline):
         names.append("local baseline")
-        errors.append([*map(number, table.baseline)])
+        errors.append([*map(number, error_grid.baseline)])
         costs.append(None)
     return [
         Column("error with", [in_lines(name, " +") for name in names], left=True),
-        *(Column(in_lines(name, " +", 13), [row[i] for row in errors]) for i, name in enumerate(table.columns)),
+        *(Column(in_lines(name, " +", 13), [row[i] for row in errors]) for i, name in enumerate(error_grid.columns)),
         Column("cost without\nattack", [number(cost, sign=True) for cost in costs]),
     ]
 
 
 def _errors(summaries: Sequence[RunReport]) -> list[Column]:
-    """Return errors by task, or quartiles for many ranks; one column per run."""
+    """Return a table with a column per run, which has the error of each task, or quartiles if there are many ranks."""
     heads = [in_lines(summary.name, most=13) for summary in summaries]
     if max(summary.ranks for summary in summaries) > MANY_RANKS:
         names = ["lowest", "lower quartile", "median", "upper quartile", "highest"]
@@ -356,11 +375,12 @@ def _errors(summaries: Sequence[RunReport]) -> list[Column]:
 
 
 def _error_cell(outcome: Outcome | None) -> str:
+    """Format the error of one rank, with "!" if it is worse than the baseline."""
     if outcome is None:
         return "-"
     if outcome.byzantine:
         return "Byzantine"
     if outcome.dead:
         return "dead"
-    worse = judge_gain(outcome.gain, outcome.log_loss_gain) == "bad"
-    return number(outcome.error) + ("!" if worse else " ")
+    is_worse = judge_gain(outcome.gain, outcome.log_loss_gain) == "bad"
+    return number(outcome.error) + ("!" if is_worse else " ")

@@ -1,4 +1,7 @@
-"""``dmtl reproduce``: published tables with the results of this version beside the authors'."""
+"""``dmtl reproduce``: recomputes published tables, and prints the results next to those of the authors.
+
+In this module, a "figure" is one number of a published table.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ __all__ = ["list_studies", "print_study"]
 DATA = "data.npz"
 TABLE = "results.csv"
 Key = tuple[str, int]
-"""settings as JSON, and seed"""
+"""The settings of a run as JSON, and its seed."""
 
 
 def list_studies() -> None:
@@ -44,7 +47,7 @@ def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, 
     study = find(name)
     folder = Path(out or f"runs/{name}")
     figures = [figure for figure in study.figures if not quick or study.quick(figure)]
-    count = seeds or (1 if quick else 5)
+    seed_count = seeds or (1 if quick else 5)
     if study.data and not data:
         raise ConfigError(f"{name!r} needs data that do not come with dmtl. Give --data PATH: {study.data.where}.")
     with writing(folder):
@@ -57,45 +60,59 @@ def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, 
     runs: dict[str, Mapping[str, Any]] = {}
     keys: dict[Key, str] = {}
     for figure in figures:
-        for seed in range(count):
+        for seed in range(seed_count):
             settings = json.dumps(figure.settings, sort_keys=True)
-            whole = json.dumps([name, settings, seed, quick, digest, installed_version("dmtl")])
-            key = keys[settings, seed] = hashlib.sha256(whole.encode()).hexdigest()
+            identity = json.dumps([name, settings, seed, quick, digest, installed_version("dmtl")])
+            key = keys[settings, seed] = hashlib.sha256(identity.encode()).hexdigest()
             runs[key] = {"settings": figure.settings, "seed": seed, "quick": quick}
-    done = known(folder)
-    todo = {key: raw for key, raw in runs.items() if key not in done}
+    results = known(folder)
+    pending_runs = {key: run_settings for key, run_settings in runs.items() if key not in results}
     workers = jobs or free_cores()
-    time = "" if quick else f"; all of them take {_describe_duration(study, workers)}"
-    say(f"{plural(len(runs), 'run')}, {len(runs) - len(todo)} of them done{time}")
+    duration_text = "" if quick else f"; all of them take {_describe_duration(study, workers)}"
+    say(f"{plural(len(runs), 'run')}, {len(runs) - len(pending_runs)} of them done{duration_text}")
     run = partial(_run, name, str(folder / DATA))
-    done |= {result.key: result for result in shown(compute(todo, folder, workers, run=run), len(todo))}
-    numbers = _collect_numbers(figures, keys, done, count)
+    results |= {
+        result.key: result for result in shown(compute(pending_runs, folder, workers, run=run), len(pending_runs))
+    }
+    numbers = _collect_numbers(figures, keys, results, seed_count)
     _write(folder / TABLE, figures, numbers)
-    print(_format_study(study, figures, numbers, count, quick, as_markdown))
+    print(_format_study(study, figures, numbers, seed_count, quick, as_markdown))
 
 
-def _run(name: str, data: str, key: str, raw: Mapping[str, Any]) -> Done:
-    """Compute one run; what a method or a rule cannot do is a reason, no error."""
+def _run(name: str, data: str, key: str, run_settings: Mapping[str, Any]) -> Done:
+    """Compute one run. If it diverges or is refused, the result holds the reason and no error is raised."""
     try:
-        return Done(key, [json_value(dict(find(name).run(raw["settings"], raw["seed"], raw["quick"], Path(data))))])
+        return Done(
+            key,
+            [
+                json_value(
+                    dict(
+                        find(name).run(
+                            run_settings["settings"], run_settings["seed"], run_settings["quick"], Path(data)
+                        )
+                    )
+                )
+            ],
+        )
     except (DivergedError, ConfigError) as error:
         return Done(key, [], str(error))
 
 
 def _collect_numbers(
-    figures: Sequence[Figure], keys: Mapping[Key, str], done: Mapping[str, Done], seeds: int
+    figures: Sequence[Figure], keys: Mapping[Key, str], results: Mapping[str, Done], seeds: int
 ) -> dict[int, list[float]]:
-    """Return the numbers of all seeds for each figure, by its index in ``figures``; none if a run has diverged."""
+    """Return the values of all seeds for each figure by its index, without figures for which a run has no value."""
     numbers = defaultdict[int, list[float]](list)
     for index, figure in enumerate(figures):
         settings = json.dumps(figure.settings, sort_keys=True)
-        results = [done[keys[settings, seed]].rows for seed in range(seeds)]
-        if all(rows and rows[0][figure.metric] is not None for rows in results):
-            numbers[index] = [rows[0][figure.metric] for rows in results]
+        seed_rows = [results[keys[settings, seed]].rows for seed in range(seeds)]
+        if all(rows and rows[0][figure.metric] is not None for rows in seed_rows):
+            numbers[index] = [rows[0][figure.metric] for rows in seed_rows]
     return numbers
 
 
 def _write(path: Path, figures: Sequence[Figure], numbers: Mapping[int, Sequence[float]]) -> None:
+    """Write a CSV file with a row for each figure and seed, which has the published value and the computed one."""
     with writing(path.parent), path.open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file, lineterminator="\n")
         writer.writerow(["table", "row", "column", "published", "seed", "value"])
@@ -112,15 +129,17 @@ def _format_study(
     quick: bool,
     as_markdown: bool,
 ) -> str:
-    """Return all tables, with what a reader has to know of them."""
+    """Return the text of all tables, with their source and the notes on how they differ from the paper."""
     source = "In brackets" if any(figure.published for figure in figures) else "Setting"
     parts = ["\n".join(map(fold_to_terminal, (f"{study.title}: {study.numbers}.", f"{source}: {study.paper}.")))]
     for table in dict.fromkeys(figure.table for figure in figures):
-        mine = {(figure.row, figure.column): index for index, figure in enumerate(figures) if figure.table == table}
-        columns = dict.fromkeys(column for _, column in mine)
+        index_of_cell = {
+            (figure.row, figure.column): index for index, figure in enumerate(figures) if figure.table == table
+        }
+        columns = dict.fromkeys(column for _, column in index_of_cell)
         lines = [["", *columns]]
-        for row in dict.fromkeys(row for row, _ in mine):
-            indices = [mine.get((row, column)) for column in columns]
+        for row in dict.fromkeys(row for row, _ in index_of_cell):
+            indices = [index_of_cell.get((row, column)) for column in columns]
             cells = ["" if index is None else _format_cell(figures[index], numbers.get(index)) for index in indices]
             lines.append([row, *cells])
         parts.append((f"{table}:\n\n" if table else "") + (markdown(lines) if as_markdown else aligned(lines)))
@@ -134,15 +153,15 @@ def _format_study(
 
 def _format_cell(figure: Figure, values: Sequence[float] | None) -> str:
     """Return our number with its interval, and the published one in brackets."""
-    published = f" ({figure.published})" if figure.published else ""
+    published_text = f" ({figure.published})" if figure.published else ""
     if not values:
-        return f"diverged{published}"
-    ours = interval(values)
-    spread = "" if len(values) < 2 else f" +- {number(ours.spread)}"
-    return f"{number(ours.mean)}{spread}{published}"
+        return f"diverged{published_text}"
+    estimate = interval(values)
+    spread = "" if len(values) < 2 else f" +- {number(estimate.spread)}"
+    return f"{number(estimate.mean)}{spread}{published_text}"
 
 
 def _describe_duration(study: Published, workers: int = 2) -> str:
-    """Return how long the whole study takes on so many cores, as measured on two."""
+    """Return the duration of the whole study on ``workers`` cores in words, scaled from a measurement on two."""
     minutes = 2 * study.minutes / workers
     return f"about {minutes:.0f} minutes on {plural(workers, 'core')}" if minutes >= 1 else "less than a minute"

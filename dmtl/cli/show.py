@@ -48,7 +48,7 @@ NEEDS = {
     Needs.REWEIGHTING: "a task that reweights rows by their losses",
     Needs.LIKELIHOOD: "a linear task with a likelihood",
 }
-"""each need of a method in words"""
+"""The description of each requirement that a method can have."""
 
 KNOWLEDGE = {
     "own": "its own state",
@@ -66,44 +66,54 @@ OPTIONS = {
     "screen": "--topology complete --screen {}",
     "task": "--loss {}",
 }
-"""options of ``dmtl run`` that use a component, where these are not --KIND NAME"""
+"""The options of ``dmtl run`` that use a component, for the kinds for which they are not simply --KIND NAME."""
 
 _NO_OPTION = "no screen, compression, lossy links or own loop"
 
 _NEIGHBOURS = (4, 8, 16)
-"""numbers of neighbours for which a page gives the capacity of a screen"""
+"""The numbers of neighbours for which a page gives the capacity of a screen."""
 
 
 def print_page(name: str, kind: str | None) -> None:
-    """Print the manual page of a component; without a kind, the pages of all components of that name."""
+    """Print the manual page of a component. Without a ``kind``, print the pages of all components of that name."""
     if is_place(name):
         _print(read(kind_of(kind or "task"), name))
         return
-    name, _, rest = name.partition(":")
-    if name == "file" and rest in bundled():
+    name, _, argument = name.partition(":")
+    if name == "file" and argument in bundled():
         kind = kind or "topology"
-    chosen = [kind_of(kind)] if kind else [each for each in kinds() if name in names(each)]
-    chosen = chosen or [each for each in kinds() if look_up_alias(each, name) or describe_absent(each, name)]
-    if not chosen:
-        raise unknown("component", name, {other for each in kinds() for other in names(each)})
-    for number, each in enumerate(chosen):
+    matching_kinds = (
+        [kind_of(kind)] if kind else [component_kind for component_kind in kinds() if name in names(component_kind)]
+    )
+    matching_kinds = matching_kinds or [
+        component_kind
+        for component_kind in kinds()
+        if look_up_alias(component_kind, name) or describe_absent(component_kind, name)
+    ]
+    if not matching_kinds:
+        raise unknown(
+            "component",
+            name,
+            {component_name for component_kind in kinds() for component_name in names(component_kind)},
+        )
+    for number, component_kind in enumerate(matching_kinds):
         if number:
             click.echo()
-        spec = translate(each, {"name": name})
+        spec = translate(component_kind, {"name": name})
         if isinstance(spec, Explained):
             click.echo(f"{rewrap(spec.sentence, width())}\n")
-        _print(read(each, spec["name"]))
+        _print(read(component_kind, spec["name"]))
 
 
 def example(page: Page) -> str:
     """Return a command that runs a component with the settings of its ``example``.
 
-    A required setting without an example value stands in capitals, for the user to replace.
+    A required setting without an example value is written in capitals, for the user to replace.
     """
     has_example = inspect.isclass(page.component) and issubclass(page.component, Component)
-    given = dict(page.component.example) if has_example else {}
-    missing = {setting.name: setting.name.upper() for setting in page.settings if setting.required}
-    spec = spec_text({"name": page.name, **missing, **given})
+    example_settings = dict(page.component.example) if has_example else {}
+    placeholders = {setting.name: setting.name.upper() for setting in page.settings if setting.required}
+    spec = spec_text({"name": page.name, **placeholders, **example_settings})
     kind = page.kind
     is_also_topology = kind == "time-varying" and page.name in names("topology")
     if is_also_topology and "time_varying" in vars(find("topology", page.name)):
@@ -135,8 +145,8 @@ def _find_recommendation(page: Page) -> str:
 def _is_for_earlier_formats(page: Page, setting: Setting) -> bool:
     """Return whether a setting exists only so that stored runs keep their behaviour.
 
-    The table of formats then gives it another value than its default. That also holds for some real choices, such as
-    ``solver``, so its description must name the format or release that it restores.
+    The table of formats gives such a setting a value other than its default. That is also true of some real choices,
+    such as ``solver``, so the setting's description must also name the format or release that it restores.
     """
     rows = (additions.get(f"{page.kind} {page.name}", {}) for additions in SETTINGS.values())
     has_earlier_value = any(row.get(setting.name, setting.default) != setting.default for row in rows)
@@ -144,6 +154,7 @@ def _is_for_earlier_formats(page: Page, setting: Setting) -> bool:
 
 
 def _row(setting: Setting) -> tuple[str, str, str, str]:
+    """Return the cells of a setting in the table, which are its name, type, default and description."""
     default = "required" if setting.required else _default_text(setting.default)
     return setting.name, setting.values, default, setting.doc
 
@@ -155,7 +166,7 @@ def _default_text(default: Any) -> str:
 
 
 def properties(page: Page) -> list[tuple[str, str]]:
-    """Return what a component states beside its settings."""
+    """Return the rows of a page for the properties that a component declares, such as its needs or its capacity."""
     if page.component is None:
         return [("error", page.error)]
     if page.kind == "algorithm":
@@ -183,7 +194,7 @@ def read_knowledge(page: Page) -> str:
 
 
 def _describe_standing(page: Page) -> list[tuple[str, str]]:
-    """Return the family of a method, and with its default settings what it accepts and does after a death."""
+    """Return rows with a method's family and, by default, its accepted options and its reaction to a dead rank."""
     family = family_of(page.kind, page.name)
     rows = [("family", f"{family}; recommended" if is_recommended(page.kind, page.name) else family)]
     if (options := accepted(page.name)) is not None:
@@ -194,17 +205,20 @@ def _describe_standing(page: Page) -> list[tuple[str, str]]:
 
 
 def _capacity(page: Page) -> list[tuple[str, str]]:
-    """Return what a screen needs and withstands with the settings of its ``example``."""
-    given = dict(page.component.example)
-    if any(setting.required and setting.name not in given for setting in page.settings):
+    """Return rows with the neighbours that a screen needs and the Byzantine ones that it tolerates.
+
+    The screen has the settings of its ``example``.
+    """
+    example_settings = dict(page.component.example)
+    if any(setting.required and setting.name not in example_settings for setting in page.settings):
         return []
-    screen = page.component(**given)
-    least = screen.least_neighbours()
-    withstood = [screen.capacity(neighbours) for neighbours in _NEIGHBOURS]
-    rows = [("least neighbours", str(least))] if least else []
-    if any(withstood):
-        each = ", ".join(f"{most} of {all_}" for most, all_ in zip(withstood, _NEIGHBOURS, strict=True))
-        rows.append(("capacity", f"{each} neighbours may be Byzantine"))
+    screen = page.component(**example_settings)
+    min_neighbours = screen.least_neighbours()
+    capacities = [screen.capacity(neighbours) for neighbours in _NEIGHBOURS]
+    rows = [("least neighbours", str(min_neighbours))] if min_neighbours else []
+    if any(capacities):
+        text = ", ".join(f"{capacity} of {degree}" for capacity, degree in zip(capacities, _NEIGHBOURS, strict=True))
+        rows.append(("capacity", f"{text} neighbours may be Byzantine"))
     return rows
 
 
@@ -215,7 +229,7 @@ def _read_attribute(component: type[Any], name: str) -> Any:
     return getattr(object.__new__(component), name)  # Some settings may have no default, so none is given.
 
 
-def _first_line(documented: Any) -> str:
+def _first_line(member: Any) -> str:
     """Return the first line of a docstring as an entry of a table."""
-    sentence = (inspect.getdoc(documented) or "").partition("\n")[0].removesuffix(".")
+    sentence = (inspect.getdoc(member) or "").partition("\n")[0].removesuffix(".")
     return sentence[:1].lower() + sentence[1:]

@@ -1,4 +1,4 @@
-"""``dmtl run`` and ``dmtl rejoin``: choose the backend, run with files and signals, and print what the run tells."""
+"""``dmtl run`` and ``dmtl rejoin``: choose the backend, run with files and signals, and print the run's messages."""
 
 from __future__ import annotations
 
@@ -37,25 +37,25 @@ __all__ = ["Console", "describe_method", "rejoin", "say", "start"]
 Settings = Callable[[], Mapping[str, Any]]
 
 SECONDS = 5.0
-"""between lines of progress in a batch log"""
+"""The time between two lines of progress in a batch log."""
 _MANY_ROUNDS = 1000
-"""A run that is longer than this without having been asked to says so."""
+"""A run prints a notice if it plans more rounds than this and the user has not chosen their number."""
 
 
 def describe_method(plan: Plan) -> str:
-    """Return the first line of a run."""
+    """Return the first line that a run prints, which names its method, graph and screen."""
     config = plan.config
     return f"method {name_method(config.algorithm)}, graph {config.topology['name']}, screen {name_defence(plan)}"
 
 
 class Console(Observer):
-    """Prints what a run tells, and its progress where no terminal shows a bar."""
+    """An observer that prints the messages of a run, and its progress if no terminal shows a progress bar."""
 
-    def __init__(self, plan: Plan, backend: Backend, quiet: bool, default_method: bool = False) -> None:
+    def __init__(self, plan: Plan, backend: Backend, quiet: bool, is_default_method: bool = False) -> None:
         self._plan = plan
         self._backend = backend
         self._quiet = quiet
-        self._default_method = default_method
+        self._default_method = is_default_method
         self._of = "" if plan.config.stop else f" of {plan.config.rounds}"
         self._printed = monotonic()
         self._time_left = TimeLeft(plan.config.rounds, bool(plan.config.stop), bool(plan.config.personalise))
@@ -66,10 +66,10 @@ class Console(Observer):
         self._owes_length = has_open_length and not has_stages and plan.config.rounds > _MANY_ROUNDS
 
     def on_begin(self) -> None:
-        """Name the method, and warn a user who has brought tasks and left it to the default."""
+        """Print the method and the plan's notes, and warn if the user's own tasks run with the default method."""
         if self._quiet or not self._backend.first:
             return
-        from dmtl.results._advice import advise_on_one_model  # Only the rank that prints needs it.
+        from dmtl.results._advice import advise_on_one_model  # Only the rank that prints needs this module.
 
         config = self._plan.config
         method = config.algorithm["name"]
@@ -93,12 +93,12 @@ class Console(Observer):
             say(advice)
 
     def on_message(self, message: Message) -> None:
-        """Print a sentence."""
+        """Print a message of the run. In quiet mode, print only urgent ones."""
         if message.urgent or not self._quiet:
             say(message.text, message.warning)
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
-        """Print a plain line every few seconds: a batch log keeps every line, and a bar has control characters."""
+        """Print a plain line of progress every few seconds, since a bar's control characters clutter a batch log."""
         if self._quiet or not self._backend.first:
             return
         self._time_left.update(evaluation.round, monotonic())
@@ -119,7 +119,7 @@ class Console(Observer):
             self._plateau = None
 
     def on_last_steps(self, progress: LastSteps) -> None:
-        """Go on with these lines while the ranks personalise their models."""
+        """Continue the lines of progress while the ranks personalise their models."""
         self._time_left.last_step_seconds = progress.seconds_left
         is_due = 0 < progress.done < progress.total and monotonic() - self._printed > SECONDS
         if is_due and not (self._quiet or sys.stderr.isatty()):
@@ -130,47 +130,53 @@ class Console(Observer):
 def start(
     settings: Settings, quiet: bool = False, resume: str = "", suggest: Callable[[], str] = str, is_forced: bool = False
 ) -> int:
-    """Run what ``settings`` returns and return the exit code; messages go to standard error.
+    """Run the experiment whose settings the function ``settings`` returns, and return the exit code.
 
-    ``resume`` is the folder of the run to resume, empty for a new one. Raises DmtlError where this process runs alone;
-    among several, one prints the errors before round 0 of all that have the same, followed by what ``suggest`` returns.
-    The command ``is_forced`` if it has ``--force`` itself.
+    Messages go to standard error. ``resume`` is the folder of the run to resume, or empty for a new run. ``is_forced``
+    says whether the command itself has ``--force``.
+
+    A process that runs alone raises DmtlError. If several processes have the same error before round 0, only one prints
+    it, followed by the text that ``suggest`` returns.
     """
-    keep_pages()  # It comes first, because it concerns later allocations only.
+    keep_pages()  # This comes first, because it affects only later allocations.
     read_settings = settings
-    raw, settings = _read_once(read_settings)
-    default_method = "algorithm" not in raw
+    raw_settings, settings = _read_once(read_settings)
+    is_default_method = "algorithm" not in raw_settings
     backend: Connected
     if RANK_ASSIGNMENT in os.environ:
         from dmtl.runtime.tcp.backend import Launched
         from dmtl.runtime.tcp.meeting import RankAssignment
 
-        assignment = os.environ.pop(RANK_ASSIGNMENT)  # Children must not see it.
+        assignment = os.environ.pop(RANK_ASSIGNMENT)  # Child processes must not inherit this variable.
         backend = Launched(msgspec.json.decode(assignment, type=RankAssignment))
     else:
-        transport = raw.get("transport")
+        transport = raw_settings.get("transport")
         if not (is_rank(transport) or transport in ("sync", "async")):
             from dmtl.runtime.local.backend import Local
             from dmtl.runtime.local.forked import Forked, processes_for
 
             plan = plan_for_runner(load(settings()))
             processes = processes_for(plan)
-            return _run(plan, Forked(processes) if processes > 1 else Local(), quiet, resume, default_method, is_forced)
-        backend = MpiBackend(True, raw)
+            return _run(
+                plan, Forked(processes) if processes > 1 else Local(), quiet, resume, is_default_method, is_forced
+            )
+        backend = MpiBackend(True, raw_settings)
     if resume:
-        from dmtl.runtime._empty_hosts import SharedSettings  # A new run need not load it.
+        from dmtl.runtime._empty_hosts import SharedSettings  # A new run need not load this module.
 
-        shared = SharedSettings(Path(resume), backend, is_forced)
-        is_forced = shared.is_forced
-        if shared.is_needed:
-            default_method = False
+        shared_settings = SharedSettings(Path(resume), backend, is_forced)
+        is_forced = shared_settings.is_forced
+        if shared_settings.is_needed:
+            is_default_method = False
 
             def settings() -> Mapping[str, Any]:
-                shared.write()
+                shared_settings.write()
                 return read_settings()
 
     try:
-        code = _run(backend.plan_together(lambda: load(settings())), backend, quiet, resume, default_method, is_forced)
+        code = _run(
+            backend.plan_together(lambda: load(settings())), backend, quiet, resume, is_default_method, is_forced
+        )
     except AgreedError as error:
         if str(error):
             say(f"error: {error}{suggest() if isinstance(backend, MpiBackend) else ''}")
@@ -180,24 +186,30 @@ def start(
 
 
 def _read_once(settings: Settings) -> tuple[Mapping[str, Any], Settings]:
-    """Return the settings, or none if they have an error; and what returns them again, or raises that error."""
+    """Read the settings, and return them with a function that returns them again.
+
+    If reading fails, the returned settings hold only the transport, and the function raises the error.
+    """
     try:
-        raw = settings()
+        raw_settings = settings()
     except DmtlError as error:
         failure = error
 
-        def fail() -> Mapping[str, Any]:
+        def raise_failure() -> Mapping[str, Any]:
             raise failure
 
-        return {"transport": simulator_named(sys.argv)}, fail
-    return raw, lambda: raw
+        return {"transport": simulator_named(sys.argv)}, raise_failure
+    return raw_settings, lambda: raw_settings
 
 
-def _run(plan: Plan, backend: Backend, quiet: bool, resume: str, default_method: bool, is_forced: bool) -> int:
-    if isinstance(backend, MpiBackend) or not isinstance(backend, Connected):  # Sites share no disk to choose by.
+def _run(plan: Plan, backend: Backend, quiet: bool, resume: str, is_default_method: bool, is_forced: bool) -> int:
+    """Run a plan on a backend, write its files, print the closing lines, and return the exit code."""
+    if isinstance(backend, MpiBackend) or not isinstance(
+        backend, Connected
+    ):  # Sites share no disk to find a free folder on.
         plan = with_new_folder(plan, backend.gather)
     files = RunFiles(plan, Path(resume) if resume else None, is_forced=is_forced)
-    console = Console(plan, backend, quiet, default_method)
+    console = Console(plan, backend, quiet, is_default_method)
     outcome = Runner(plan, backend, [console], files=files, signals=True, progress=not quiet).run(judge=False)
     if backend.first and backend.closes and not outcome.stopped:
         from dmtl.cli._closing import say_closing  # Other processes need not load these.

@@ -43,11 +43,11 @@ def is_study(folder: str) -> bool:
 def study_of(file: str, over: Sequence[str], seeds: int | None, **flags: Any) -> tuple[Study, str]:
     """Return the study that the options of ``dmtl study`` describe, and its folder."""
     out = flags.pop("out", None) or f"runs/{file.rpartition('/')[2].removesuffix('.toml') or 'study'}"
-    granted = flags.pop("trust_code", False)
-    given = {key: value for key, value in flags.items() if value is not None and value != ()}
+    has_consent = flags.pop("trust_code", False)
+    stated_options = {key: value for key, value in flags.items() if value is not None and value != ()}
     if file:  # Somebody else's file may name code.
-        check_code([Path(file)], [*map(str, given.values()), *over], granted)
-    return read_study(file, given, parse_over(over), seeds), out
+        check_code([Path(file)], [*map(str, stated_options.values()), *over], has_consent)
+    return read_study(file, stated_options, parse_over(over), seeds), out
 
 
 def start_study(jobs: int, dry_run: bool, quiet: bool, part: str, mpi: bool, **options: Any) -> int:
@@ -57,7 +57,7 @@ def start_study(jobs: int, dry_run: bool, quiet: bool, part: str, mpi: bool, **o
     except DmtlError as error:
         if launcher().size == 1:
             raise
-        # These processes are no MPI ranks: one that fails must not ask the others, which may have ended.
+        # These processes are not MPI ranks. One that fails must not contact the others, which may have ended.
         if is_first("study"):
             say(f"error: {error}")
         return error.exit_code
@@ -65,61 +65,68 @@ def start_study(jobs: int, dry_run: bool, quiet: bool, part: str, mpi: bool, **o
 
 
 def print_study(
-    study: Study, folder: str, jobs: int, dry: bool, quiet: bool, part: str = "", mpi: bool = False
+    study: Study, folder: str, jobs: int, is_dry_run: bool, quiet: bool, part: str = "", mpi: bool = False
 ) -> None:
-    """Compute what the folder does not have yet, and write the table of all runs.
+    """Compute the runs that the folder does not have yet, and write and print the table of all runs.
 
-    ``part`` is K/N for the K-th of N jobs that share the runs. Processes that a launcher has started together share
-    those of their job. Each writes a file of its own, and the one that ends last finds all runs done and writes the
-    table. With ``mpi`` each run is a job of MPI ranks.
+    ``part`` is K/N for the K-th of N jobs that share the runs. Processes that a launcher has started together share the
+    runs of their job. Each process writes a file of its own, and the one that ends last finds all runs done and writes
+    the table. With ``mpi`` each run is a job of MPI ranks. With ``is_dry_run`` the runs are only counted, and their
+    time and memory are estimated.
     """
     path = Path(folder)
-    number = read_format(path)
-    here = launcher()
-    first, count = _parse_part(part)
-    if not here.size and here.rank and not part:
-        raise ConfigError(f"{here.name} does not say how many processes share the study. Start each with --part K/N.")
-    here = here if here.size else here._replace(rank=0, size=1)
-    first = first * here.size + here.rank
-    count *= here.size
-    silent = quiet or here.rank > 0
-    planned = plan_study(study, number, _read_options, is_dry=dry, is_part=count > 1 and not dry, mpi=mpi)
-    grid = planned.grid
+    format_version = read_format(path)
+    launch = launcher()
+    part_index, part_count = _parse_part(part)
+    if not launch.size and launch.rank and not part:
+        raise ConfigError(f"{launch.name} does not say how many processes share the study. Start each with --part K/N.")
+    launch = launch if launch.size else launch._replace(rank=0, size=1)
+    part_index = part_index * launch.size + launch.rank
+    part_count *= launch.size
+    is_silent = quiet or launch.rank > 0
+    study_plan = plan_study(
+        study, format_version, _read_options, is_dry=is_dry_run, is_part=part_count > 1 and not is_dry_run, mpi=mpi
+    )
+    grid = study_plan.grid
     runs = grid.settings
-    done = read_done(path, runs)
-    mine = set(list(runs)[first::count])
-    todo = {key: raw for key, raw in runs.items() if key in mine and key not in done}
-    for raw in {id(raw): raw for key, raw in planned.unplanned.items() if key in todo}.values():
-        try_plan(raw, planned.inferences)
-    _say(f"{len(runs)} runs, {len(done)} of them done", silent)
-    for sentence in dict.fromkeys(planned.inferences):
-        _say(sentence, silent)
+    results = read_done(path, runs)
+    assigned_keys = set(list(runs)[part_index::part_count])
+    pending_runs = {
+        key: run_settings for key, run_settings in runs.items() if key in assigned_keys and key not in results
+    }
+    for run_settings in {
+        id(run_settings): run_settings for key, run_settings in study_plan.unplanned.items() if key in pending_runs
+    }.values():
+        try_plan(run_settings, study_plan.inferences)
+    _say(f"{len(runs)} runs, {len(results)} of them done", is_silent)
+    for sentence in dict.fromkeys(study_plan.inferences):
+        _say(sentence, is_silent)
     run = run_on_mpi if mpi else run_once
-    ranks = max([planned.most_ranks, *(int(raw.get("ranks") or 0) for raw in runs.values())])
+    ranks = max([study_plan.most_ranks, *(int(run_settings.get("ranks") or 0) for run_settings in runs.values())])
     workers = jobs or max(1, free_cores() // (ranks if mpi else 1))
-    if dry:
-        for sentence in describe_failures(planned.refusals, "will fail"):
-            _say(sentence, silent)
-        if todo:
-            seconds, peak = estimate(todo, workers, run)
-            memory = format_bytes(peak * min(workers, len(todo)))
-            _say(f"they take about {_duration(seconds)} and {memory} of memory, {workers} side by side", silent)
+    if is_dry_run:
+        for sentence in describe_failures(study_plan.refusals, "will fail"):
+            _say(sentence, is_silent)
+        if pending_runs:
+            seconds, peak_bytes = estimate(pending_runs, workers, run)
+            memory = format_bytes(peak_bytes * min(workers, len(pending_runs)))
+            _say(f"they take about {_duration(seconds)} and {memory} of memory, {workers} side by side", is_silent)
         return
-    grid.write(path, number)
-    name = f"runs-{first + 1}.jsonl" if count > 1 else FILE
-    done |= judge_earlier_runs(path, grid, done, mine, name)
-    computed = compute(todo, path, workers, name, partial(run, study=path))
-    done |= {result.key: result for result in shown(computed, len(todo), silent)}
-    if count > 1:
-        done = read_done(path, runs)
-        if len(done) < len(runs):
-            _say(f"part {first + 1} of {count} is done; the part that ends last writes the table", silent)
-            _say(f"if the parts share no disk, {COPY_ADVICE}, and start the study again there", silent)
+    grid.write(path, format_version)
+    file_name = f"runs-{part_index + 1}.jsonl" if part_count > 1 else FILE
+    results |= judge_earlier_runs(path, grid, results, assigned_keys, file_name)
+    new_results = compute(pending_runs, path, workers, file_name, partial(run, study=path))
+    results |= {result.key: result for result in shown(new_results, len(pending_runs), is_silent)}
+    if part_count > 1:
+        results = read_done(path, runs)
+        if len(results) < len(runs):
+            _say(f"part {part_index + 1} of {part_count} is done; the part that ends last writes the table", is_silent)
+            _say(f"if the parts share no disk, {COPY_ADVICE}, and start the study again there", is_silent)
             return
-    table, warnings = write_outputs(path, grid, done)
+    table, warnings = write_outputs(path, grid, results)
     if quiet:
         return
-    _report_runs(grid, done, warnings)
+    _report_runs(grid, results, warnings)
     say(f"results are in {path / RESULTS}; see: dmtl report {path}")
     if table and grid.references:
         say(f"the table is in {path / 'table.csv'} and table.tex")
@@ -130,12 +137,13 @@ def print_study(
 
 
 def _read_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the settings of one run from its command-line options."""
     return reader(options)()
 
 
-def _report_runs(grid: Grid, done: Mapping[str, Done], warnings: Iterable[str]) -> None:
-    """Print why runs have failed, how far networks have followed their neighbours, and the warnings."""
-    for sentence in (*describe_failures(run.why for run in done.values()), *grid.describe_following(done)):
+def _report_runs(grid: Grid, results: Mapping[str, Done], warnings: Iterable[str]) -> None:
+    """Print the reasons of failed runs, how far neural networks have followed their neighbours, and the warnings."""
+    for sentence in (*describe_failures(run.why for run in results.values()), *grid.describe_following(results)):
         say(sentence)
     for warning in warnings:
         say(warning, warning=True)
@@ -143,11 +151,11 @@ def _report_runs(grid: Grid, done: Mapping[str, Done], warnings: Iterable[str]) 
 
 def count_runs(study: Study) -> int:
     """Return the number of runs of a study, the impossible ones included; raise ConfigError for wrong input."""
-    chosen = list(list_settings(study, FORMAT, _read_options, mpi=False, inferences=[]))
-    for values, raw in chosen:
+    runs = list(list_settings(study, FORMAT, _read_options, mpi=False, inferences=[]))
+    for values, run_settings in runs:
         if not values["seed"]:
-            try_plan(raw, [])
-    return len(chosen)
+            try_plan(run_settings, [])
+    return len(runs)
 
 
 def report_study(
@@ -167,10 +175,14 @@ def report_study(
     along: str = "",
     labels: Sequence[str] = (),
 ) -> None:
-    """Print a table of a study's results, and draw it into a file; or write ``plots``, or with ``html`` the page."""
+    """Print the table of a study's results, and draw it into the file ``figure`` if one is given.
+
+    With ``plots`` or ``html``, write those figures or the HTML page instead. The parameters are the options of
+    ``dmtl report``.
+    """
     path = Path(folder)
     grid = read_grid(path)
-    number = read_format(path)
+    format_version = read_format(path)
     runs = known(path)
     request = Request(plots, figure, metric, along, width, labels)
     label_of = request.read_labels([value for values in grid.over.values() for value in values])
@@ -179,17 +191,17 @@ def report_study(
     results = grid.list_results(runs)
     if any(lacks_weakness(runs[result.key]) for result in results):
         say("an earlier release may not have marked all runs beyond a guarantee. Start the study again.", warning=True)
-    partner = parse_over(against, "--against")
-    if any(len(values) > 1 for values in partner.values()):
+    baseline_values = parse_over(against, "--against")
+    if any(len(values) > 1 for values in baseline_values.values()):
         raise ConfigError("--against takes one value of each setting. Write --against algorithm=local.")
     row_settings = tuple(name_setting(name) for name in rows.split(",") if name.strip())
-    single = {name: label_of.get(values[0], values[0]) for name, values in partner.items()}
-    worst_of = [name_setting(name) for name in worst.split(",")]
-    worst_setting = ",".join(name for name in worst_of if name != "rank")
-    chosen = parse_over(where, "--where")
-    restrictions = {name: [label_of.get(value, value) for value in values] for name, values in chosen.items()}
+    baseline = {name: label_of.get(values[0], values[0]) for name, values in baseline_values.items()}
+    worst_settings = [name_setting(name) for name in worst.split(",")]
+    worst_setting = ",".join(name for name in worst_settings if name != "rank")
+    filters = parse_over(where, "--where")
+    restrictions = {name: [label_of.get(value, value) for value in values] for name, values in filters.items()}
     layout = Layout(
-        row_settings, name_setting(columns), metric, restrictions, single, worst_setting, "rank" in worst_of
+        row_settings, name_setting(columns), metric, restrictions, baseline, worst_setting, "rank" in worst_settings
     )
     has_plot = bool(plots or along or metric in ("gap", "objective", "disagreement"))
     if has_plot and (against or worst):
@@ -201,35 +213,41 @@ def report_study(
             request.write(sources, Path(out or path))
         if html:
             page = Path(out or path) / "study.html"
-            opening = None
+            initial_table = None
             with suppress(ConfigError):  # Without a common metric the page lets its reader choose.
-                opening = make_table(grid, results, layout, number)
-            scored = score_common_ranks(results) if number >= FIRST_FORMAT_WITH_MATCHED_CELLS else results
-            notes = [*grid.notes, *(note.text for note in describe_comparison(results, scored))]
-            write_page(scored, grid.over, page, request.write_all(sources, page.parent), opening, notes)
+                initial_table = make_table(grid, results, layout, format_version)
+            scored_results = (
+                score_common_ranks(results) if format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS else results
+            )
+            notes = [*grid.notes, *(note.text for note in describe_comparison(results, scored_results))]
+            write_page(scored_results, grid.over, page, request.write_all(sources, page.parent), initial_table, notes)
             print(f"page: {page}")
         if has_plot or not figure:
             return
-    table = make_table(grid, results, layout, number)._replace(notes_file=find_notes(path))
+    table = make_table(grid, results, layout, format_version)._replace(notes_file=find_notes(path))
     print(formatted(table, form), end="")
-    done = {key: runs[key] for key in grid.runs if key in runs}
-    _report_runs(grid, done, list_warnings(grid, done.values(), number, is_complete=not table.notes_file))
+    finished_runs = {key: runs[key] for key in grid.runs if key in runs}
+    _report_runs(
+        grid,
+        finished_runs,
+        list_warnings(grid, finished_runs.values(), format_version, is_complete=not table.notes_file),
+    )
     if figure:
         draw(table, Path(figure), width or 1, results)
 
 
-def _warn_of_missing_runs(folder: Path, grid: Grid, done: Mapping[str, Done]) -> None:
+def _warn_of_missing_runs(folder: Path, grid: Grid, results: Mapping[str, Done]) -> None:
     keys = {name.partition("#")[0] for name in grid.runs}.union(grid.references.values())
-    if missing := keys - done.keys():
+    if gaps := keys - results.keys():
         say(
-            f"{folder} lacks {len(missing):,} of the study's {len(keys):,} runs, and the report leaves them out. If "
+            f"{folder} lacks {len(gaps):,} of the study's {len(keys):,} runs, and the report leaves them out. If "
             f"the parts share no disk, {COPY_ADVICE}. Otherwise wait for them, or start the study again.",
             warning=True,
         )
 
 
 def _duration(seconds: float) -> str:
-    """Return a duration in the largest unit of which there are two."""
+    """Format a duration in the largest unit of which it has at least two."""
     for unit, length in (("day", 86400), ("hour", 3600), ("minute", 60)):
         if seconds >= 2 * length:
             return plural(round(seconds / length), unit)
@@ -237,7 +255,7 @@ def _duration(seconds: float) -> str:
 
 
 def _parse_part(text: str) -> tuple[int, int]:
-    """Return K - 1 and N of a text such as 3/16; empty: all in one."""
+    """Return K - 1 and N for a text K/N such as 3/16. An empty text means 1/1."""
     match = re.fullmatch(r"([1-9]\d{0,5})/([1-9]\d{0,5})", text or "1/1")
     if not match or int(match[1]) > int(match[2]):
         raise ConfigError(f"--part is {text!r}. Write K/N, the K-th of N jobs, such as 3/16.")
@@ -245,7 +263,7 @@ def _parse_part(text: str) -> tuple[int, int]:
 
 
 def free_cores() -> int:
-    """Return how many workers fit on this process's share of the machine, if each becomes as large as it is."""
+    """Return the number of workers that fit on this process's share of the machine, if each grows to its size."""
     workers = limit_processes(count_cores() // count_threads(), files_each=3, bytes_each=measure_resident_memory())
     return max(1, workers // local_ranks(os.environ))
 

@@ -22,17 +22,21 @@ _DEFAULT_RANKS = 8
 
 def print_topology(spec: str, ranks: int | None, weights: str, seed: int, draw: str | None, as_json: bool) -> None:
     """Print the properties of one topology, and draw it into the file ``draw``."""
-    parsed = translate("topology", parse(spec, "topology"))
-    generator = make("topology", parsed)
+    topology_spec = translate("topology", parse(spec, "topology"))
+    generator = make("topology", topology_spec)
     if ranks is None and not generator.graph_file:
         ranks = fixed_size(generator, seed) or _DEFAULT_RANKS
     graph = generator.graph(ranks, seed)
     weights = suited(weights, graph)
     topology = weighted(graph, weights)
     defaults = choose_defaults(generator, topology.size)
-    shown = spec if spec.startswith(parsed["name"]) or parsed["name"] == "file" else f"{spec} ({parsed['name']})"
-    shown += "".join(f", by default with {key}={value:g}" for key, value in defaults.items())
-    lines = [Line("topology", spec, shown), Line("weights", weights, weights), *graph_lines(topology)]
+    title = (
+        spec
+        if spec.startswith(topology_spec["name"]) or topology_spec["name"] == "file"
+        else f"{spec} ({topology_spec['name']})"
+    )
+    title += "".join(f", by default with {key}={value:g}" for key, value in defaults.items())
+    lines = [Line("topology", spec, title), Line("weights", weights, weights), *graph_lines(topology)]
     if generator.time_varying:
         lines.append(Line("time_varying", True, "yes: in each round some of these links are active"))
     source = graph.graph.get("source", "")
@@ -40,7 +44,7 @@ def print_topology(spec: str, ranks: int | None, weights: str, seed: int, draw: 
     if draw:
         from dmtl.cli._drawing import save_picture
 
-        save_picture(graph, parsed, Path(draw))
+        save_picture(graph, topology_spec, Path(draw))
         lines.append(Line("figure", draw, draw))
     if as_json:
         print_json(json_of(lines))
@@ -49,7 +53,7 @@ def print_topology(spec: str, ranks: int | None, weights: str, seed: int, draw: 
 
 
 def _edge_weights(topology: Topology) -> list[Line]:
-    """Report the range of the weights that couple tasks, where the graph has any."""
+    """Return a line with the range of the edge weights that couple tasks, or no line if the graph has none."""
     weights = [weight for _, _, weight in topology.graph.edges(data="weight") if weight is not None]
     if not weights:
         return []
@@ -58,54 +62,70 @@ def _edge_weights(topology: Topology) -> list[Line]:
 
 
 def graph_lines(topology: Topology) -> list[Line]:
-    """Return the properties of a graph and its weights."""
-    known = facts(topology)
-    parts = find_parts(topology.mixing.links, ())
-    degrees = {"least": known.least_degree, "mean": known.mean_degree, "greatest": known.greatest_degree}
-    span = format_range(str(known.least_degree), str(known.greatest_degree))
-    diameter = f"at least {known.diameter}" if known.ranks > DENSE else str(known.diameter)
-    connected = "yes" if len(parts) == 1 else f"no: {describe_components(parts, known.directed)}"
-    bipartite = "yes: plain averaging oscillates and does not converge" if known.bipartite_without_self_weight else "no"
-    stochastic = "yes" if known.doubly_stochastic else "no: the limit of averaging weights the ranks unequally"
-    cut = known.vertex_connectivity
-    cut_text = "not computed above 200 ranks" if cut is None else f"{cut}: losing fewer ranks leaves the rest connected"
+    """Return lines with the properties of a graph and its mixing weights."""
+    graph_facts = facts(topology)
+    components = find_parts(topology.mixing.links, ())
+    degrees = {
+        "least": graph_facts.least_degree,
+        "mean": graph_facts.mean_degree,
+        "greatest": graph_facts.greatest_degree,
+    }
+    span = format_range(str(graph_facts.least_degree), str(graph_facts.greatest_degree))
+    diameter = f"at least {graph_facts.diameter}" if graph_facts.ranks > DENSE else str(graph_facts.diameter)
+    connected_text = "yes" if len(components) == 1 else f"no: {describe_components(components, graph_facts.directed)}"
+    bipartite_text = (
+        "yes: plain averaging oscillates and does not converge" if graph_facts.bipartite_without_self_weight else "no"
+    )
+    stochastic_text = (
+        "yes" if graph_facts.doubly_stochastic else "no: the limit of averaging weights the ranks unequally"
+    )
+    cut_size = graph_facts.vertex_connectivity
+    cut_text = (
+        "not computed above 200 ranks"
+        if cut_size is None
+        else f"{cut_size}: losing fewer ranks leaves the rest connected"
+    )
     return [
-        Line("ranks", known.ranks, str(known.ranks)),
-        Line("edges", known.edges, str(known.edges)),
-        Line("connected", len(parts) == 1, connected),
-        Line("components", parts, ""),
-        Line("directed", known.directed, "yes" if known.directed else "no"),
+        Line("ranks", graph_facts.ranks, str(graph_facts.ranks)),
+        Line("edges", graph_facts.edges, str(graph_facts.edges)),
+        Line("connected", len(components) == 1, connected_text),
+        Line("components", components, ""),
+        Line("directed", graph_facts.directed, "yes" if graph_facts.directed else "no"),
         *_edge_weights(topology),
-        Line("degrees", degrees, f"{span}, mean {known.mean_degree:.3g}"),
-        Line("diameter", known.diameter, "infinite" if known.diameter is None else diameter),
-        Line("bipartite_without_self_weight", known.bipartite_without_self_weight, bipartite),
-        Line("doubly_stochastic", known.doubly_stochastic, stochastic),
-        *_mixing_lines(known),
-        Line("algebraic_connectivity", known.algebraic_connectivity, _format_number(known.algebraic_connectivity)),
-        Line("vertex_connectivity", cut, cut_text),
+        Line("degrees", degrees, f"{span}, mean {graph_facts.mean_degree:.3g}"),
+        Line("diameter", graph_facts.diameter, "infinite" if graph_facts.diameter is None else diameter),
+        Line("bipartite_without_self_weight", graph_facts.bipartite_without_self_weight, bipartite_text),
+        Line("doubly_stochastic", graph_facts.doubly_stochastic, stochastic_text),
+        *_mixing_lines(graph_facts),
+        Line(
+            "algebraic_connectivity",
+            graph_facts.algebraic_connectivity,
+            _format_number(graph_facts.algebraic_connectivity),
+        ),
+        Line("vertex_connectivity", cut_size, cut_text),
     ]
 
 
-def _mixing_lines(known: Facts) -> list[Line]:
-    """Return how fast averaging reduces disagreement."""
-    second = known.second_eigenvalue
-    gap = known.spectral_gap
-    rounds = known.rounds_to_1e6
-    if second is None or gap is None:
+def _mixing_lines(graph_facts: Facts) -> list[Line]:
+    """Return lines on the rate at which averaging reduces disagreement."""
+    eigenvalue = graph_facts.second_eigenvalue
+    gap = graph_facts.spectral_gap
+    rounds = graph_facts.rounds_to_1e6
+    if eigenvalue is None or gap is None:
         return [Line("second_eigenvalue", None, f"not computed above {DENSE:,} ranks unless weights are symmetric")]
-    shrinks = "never" if rounds is None else f"{rounds} rounds reduce disagreement by a factor of 1e6"
+    rounds_text = "never" if rounds is None else f"{rounds} rounds reduce disagreement by a factor of 1e6"
     return [
-        Line("second_eigenvalue", second, _format_number(second)),
+        Line("second_eigenvalue", eigenvalue, _format_number(eigenvalue)),
         Line("spectral_gap", gap, _format_number(gap)),
-        Line("rounds_to_1e6", rounds, shrinks),
+        Line("rounds_to_1e6", rounds, rounds_text),
     ]
 
 
-def describe_components(parts: Sequence[Sequence[int]], directed: bool = False, most: int = 4) -> str:
-    """Return the components of a disconnected graph in words, at most ``most`` of them by their ranks."""
+def describe_components(components: Sequence[Sequence[int]], directed: bool = False, max_listed: int = 4) -> str:
+    """Describe the components of a disconnected graph, listing the ranks of at most ``max_listed`` of them."""
     kind = "strongly connected components" if directed else "components"
-    shown = ", ".join("{" + format_ranks(part) + "}" for part in parts[:most])
-    return f"{len(parts)} {kind}, {shown}{' and more' if len(parts) > most else ''}"
+    listing = ", ".join("{" + format_ranks(component) + "}" for component in components[:max_listed])
+    return f"{len(components)} {kind}, {listing}{' and more' if len(components) > max_listed else ''}"
 
 
 def _format_number(value: float) -> str:

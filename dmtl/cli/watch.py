@@ -1,6 +1,6 @@
 """``dmtl watch``: shows the progress of a run, read from the files of its ranks.
 
-Each look reads only what was appended since the last one.
+Each poll reads only the bytes that were appended since the previous one.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
 __all__ = ["RankState", "Watcher", "latest", "watch_run"]
 
 MANY = 40
-"""ranks above which only a selection is shown"""
+"""The number of ranks above which only a selection is shown."""
 FEW = 8
-"""number of slowest, worst and failed ranks in the selection"""
+"""The maximum number of ranks in each group of the selection, which has the slowest, the worst and the failed ones."""
 INTERVAL = 1.0
-"""seconds between two looks"""
+"""The time between two polls of the files."""
 
 
 class RankState(NamedTuple):
@@ -42,18 +42,18 @@ class RankState(NamedTuple):
     label: str
     byzantine: bool
     round: int
-    """of its last evaluation; -1 before the first"""
+    """The round of the rank's last evaluation, or -1 before the first."""
     loss: float
     error: float
-    """the first of METRICS that it reports; NaN if there is none"""
+    """The value of the first of ``METRICS`` that the rank reports, or NaN if there is none."""
     least_trusted: tuple[int, float] | None
-    """the neighbour that it trusts least, and its trust; None if it trusts all fully"""
+    """The least trusted neighbour with its trust, or None if the rank trusts all neighbours fully."""
     rejected: int
-    """absent or invalid messages in the evaluated rounds"""
+    """The number of absent or invalid messages in the evaluated rounds."""
     silence: float
-    """seconds since its last event"""
+    """The number of seconds since the rank's last event."""
     state: str
-    """waiting, running, late, ended, stopped or failed"""
+    """One of waiting, running, late, ended, stopped and failed."""
 
 
 _LAST_EVENTS = {"end": "ended", "failed": "failed", "stopped": "stopped"}
@@ -62,71 +62,72 @@ _OVER = ("ended", "failed")
 
 @dataclass(slots=True)
 class _Tail:
-    """A file to which events are appended, and how far it was read."""
+    """A file to which events are appended, with the offset up to which it has been read."""
 
     path: Path
     rank: int = -1
-    """whose file it is; -1: all ranks of a host"""
+    """The rank that writes the file, or -1 if all ranks of a host share it."""
     offset: int = 0
     rest: bytes = b""
-    """the beginning of an incomplete line"""
+    """The beginning of an incomplete last line."""
 
     def look(self) -> tuple[list[bytes], bool]:
         """Return the lines that were appended, and whether a shorter file has replaced this one."""
-        replaced = False
+        is_replaced = False
         try:
             with open_regular(self.path, LARGEST_EVENTS) as file:
                 if file.seek(0, 2) < self.offset:
                     self.offset = 0
                     self.rest = b""
-                    replaced = True
+                    is_replaced = True
                 file.seek(self.offset)
-                new = file.read()
-        except OSError:  # Network file systems fail now and then. The next look reads the same bytes.
+                new_bytes = file.read()
+        except OSError:  # Network file systems fail now and then. The next poll reads the same bytes.
             return [], False
-        self.offset += len(new)
-        *lines, self.rest = (self.rest + new).split(b"\n")
-        if len(self.rest) > LONGEST_LINE:  # It holds no event, and would only grow.
+        self.offset += len(new_bytes)
+        *lines, self.rest = (self.rest + new_bytes).split(b"\n")
+        if len(self.rest) > LONGEST_LINE:  # Such a long line is no event, and would only grow.
             self.rest = b""
-        return lines, replaced
+        return lines, is_replaced
 
 
 @dataclass(slots=True)
 class _Progress:
-    """The events of one rank so far."""
+    """The progress of one rank, with its last start event in ``start`` and its last evaluation in ``last``."""
 
     start: dict[str, Any] = field(default_factory=dict)
     last: dict[str, Any] = field(default_factory=dict)
     state: str = "running"
     rejected: int = 0
     changed: float = 0.0
-    """time of its last event"""
+    """The time of the rank's last event."""
 
     source: Path | None = None
-    """the file with its last start"""
+    """The file that holds the rank's last start event."""
 
-    def add(self, line: bytes, path: Path, changed: float) -> None:
-        value = parse_event(line)
-        if value is None:  # The line was interrupted.
+    def add(self, line: bytes, path: Path, file_time: float) -> None:
+        """Update the progress from one line of the file ``path``. ``file_time`` is the fallback for an event's time."""
+        record = parse_event(line)
+        if record is None:  # The line was interrupted.
             return
-        event = value["event"]
+        event = record["event"]
         # A rank that has resumed on another host has its earlier events in another file.
-        if path != self.source and (value.get("time") or changed) < (self.start.get("time") or 0):
+        if path != self.source and (record.get("time") or file_time) < (self.start.get("time") or 0):
             return
-        self.changed = value.get("time") or changed
+        self.changed = record.get("time") or file_time
         if event == "start":
-            self.start = value
+            self.start = record
             self.source = path
             self.state = "running"
         elif event == "round":
-            self.last = value
+            self.last = record
             self.rejected += self.last.get("rejected") or 0
         elif event in _LAST_EVENTS:
             self.state = _LAST_EVENTS[event]
 
 
 class Watcher:
-    """The progress of all ranks of a run."""
+    """A reader that follows the event files of a run, and tracks the progress of all its ranks."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -137,12 +138,12 @@ class Watcher:
         self.warnings: list[str] = []
 
     def look(self) -> list[RankState]:
-        """Return the present state of all ranks, ascending; an empty list before the first event.
+        """Read new events, and return the states of all ranks in order, or an empty list before the first event.
 
         Raises ResultsError if there is no such folder.
         """
-        chosen = open_run(self.folder)
-        files = chosen.events
+        run_files = open_run(self.folder)
+        files = run_files.events
         if not self._tails.keys() <= files.keys():  # Another run has begun here.
             self._tails = {}
             self._ranks = {}
@@ -150,49 +151,52 @@ class Watcher:
         has_new_start = False
         for path, rank in files.items():
             tail = self._tails.setdefault(path, _Tail(path, rank))
-            lines, replaced = tail.look()
-            if replaced:
+            lines, is_replaced = tail.look()
+            if is_replaced:
                 self._ranks.pop(rank, None)
-            changed = _read_change_time(path)
+            file_time = _read_change_time(path)
             for line in lines:
-                whose = owner(line) if rank < 0 else rank
-                if whose >= 0:
-                    self._ranks.setdefault(whose, _Progress()).add(line, path, changed)
+                event_rank = owner(line) if rank < 0 else rank
+                if event_rank >= 0:
+                    self._ranks.setdefault(event_rank, _Progress()).add(line, path, file_time)
                     has_new_start |= b'"event": "start"' in line
-        if has_new_start:  # These read whole files.
-            self._outdated = set(chosen.outdated_ranks)
-            self.warnings = chosen.describe_other_runs()
+        if has_new_start:  # The next two calls read whole files, so they run only after a start event.
+            self._outdated = set(run_files.outdated_ranks)
+            self.warnings = run_files.describe_other_runs()
         if not files:
             return []
         self.config = self.config or read_config(self.folder)
-        furthest = max((_round(one.last) for one in self._ranks.values()), default=-1)
-        return [self._state(rank, furthest) for rank in range(run_size(self.config, self._ranks))]
+        latest_round = max((_round(progress.last) for progress in self._ranks.values()), default=-1)
+        return [self._state(rank, latest_round) for rank in range(run_size(self.config, self._ranks))]
 
-    def _state(self, rank: int, furthest: int) -> RankState:
+    def _state(self, rank: int, latest_round: int) -> RankState:
+        """Return the state of one rank. The rank is late if it lags too far behind ``latest_round``."""
         progress = self._ranks.get(rank)
         if progress is None or not progress.start or rank in self._outdated:
             return RankState(rank, f"rank {rank}", False, -1, nan, nan, None, 0, nan, "waiting")
-        last = progress.last
-        reached = _round(last)
-        late = progress.state == "running" and furthest - reached > (
-            int(self.config.get("eval_every", 1)) or furthest / 5
+        evaluation = progress.last
+        rank_round = _round(evaluation)
+        is_late = progress.state == "running" and latest_round - rank_round > (
+            int(self.config.get("eval_every", 1)) or latest_round / 5
         )
         return RankState(
             rank=rank,
             label=visible(str(progress.start.get("label", rank))),
             byzantine=bool(progress.start.get("byzantine")),
-            round=reached,
-            loss=_float(last.get("loss")),
-            error=_float(next((last[name] for name in METRICS if name in last), None)),
-            least_trusted=_find_least_trusted(progress.start.get("sources", []), last.get("trust") or [], reached),
+            round=rank_round,
+            loss=_float(evaluation.get("loss")),
+            error=_float(next((evaluation[name] for name in METRICS if name in evaluation), None)),
+            least_trusted=_find_least_trusted(
+                progress.start.get("sources", []), evaluation.get("trust") or [], rank_round
+            ),
             rejected=progress.rejected,
             silence=max(0.0, time.time() - progress.changed),
-            state="late" if late else progress.state,
+            state="late" if is_late else progress.state,
         )
 
 
 def latest(folder: str | Path) -> list[RankState]:
-    """Return the present state of all ranks of a run; an empty list before the first event."""
+    """Return the current states of all ranks of a run, or an empty list before the first event."""
     return Watcher(Path(folder)).look()
 
 
@@ -215,7 +219,7 @@ def watch_run(folder: str, once: bool) -> None:
 
 
 def _follow(watcher: Watcher, show: Callable[[list[RankState]], None]) -> None:
-    """Look and show until all ranks are over."""
+    """Poll the states and pass them to ``show`` until all ranks have ended or failed, or until Ctrl-C."""
     try:
         while True:
             states = watcher.look()
@@ -228,7 +232,7 @@ def _follow(watcher: Watcher, show: Callable[[list[RankState]], None]) -> None:
 
 
 def _read_change_time(path: Path) -> float:
-    """Return when a file was written last; now, if nobody knows."""
+    """Return the modification time of a file, or the current time if it cannot be read."""
     try:
         return path.stat().st_mtime
     except OSError:
@@ -240,68 +244,72 @@ def _round(evaluation: Mapping[str, Any]) -> int:
 
 
 def _float(value: Any) -> float:
+    """Return a number as a float, and NaN for any other value."""
     return float(value) if isinstance(value, int | float) else nan
 
 
 def _find_least_trusted(
-    sources: Sequence[int], trust: Sequence[float | None], reached: int
+    sources: Sequence[int], trust: Sequence[float | None], rank_round: int
 ) -> tuple[int, float] | None:
-    """Return the neighbour with the least trust; None before the first round and if all are trusted fully."""
-    if reached <= 0 or len(trust) != len(sources):
+    """Return the least trusted neighbour and its trust, or None before round 1 or if all are trusted fully."""
+    if rank_round <= 0 or len(trust) != len(sources):
         return None
-    known = [(float(value), source) for source, value in zip(sources, trust, strict=True) if value is not None]
-    value, source = min(known, default=(1.0, -1))
+    trust_pairs = [(float(value), source) for source, value in zip(sources, trust, strict=True) if value is not None]
+    value, source = min(trust_pairs, default=(1.0, -1))
     return (source, value) if value < 1 else None
 
 
 def _select_ranks(states: Sequence[RankState]) -> list[RankState]:
-    """Return all ranks; of many, the slowest, the honest ones with the highest error, and failed ones."""
+    """Return all ranks or, if there are many, the slowest, the honest ones with the highest error, and failed ones."""
     if len(states) <= MANY:
         return list(states)
-    running = sorted((one for one in states if one.state not in _OVER), key=lambda one: one.round)
-    worst = sorted((one for one in states if not one.byzantine and not isnan(one.error)), key=lambda one: -one.error)
-    failed = [one for one in states if one.state == "failed"]
-    return sorted({*running[:FEW], *worst[:FEW], *failed[:FEW]}, key=lambda one: one.rank)
+    running_ranks = sorted((state for state in states if state.state not in _OVER), key=lambda state: state.round)
+    worst_ranks = sorted(
+        (state for state in states if not state.byzantine and not isnan(state.error)), key=lambda state: -state.error
+    )
+    failed_ranks = [state for state in states if state.state == "failed"]
+    return sorted({*running_ranks[:FEW], *worst_ranks[:FEW], *failed_ranks[:FEW]}, key=lambda state: state.rank)
 
 
-def _caption(watcher: Watcher, states: Sequence[RankState], shown: int) -> str:
+def _caption(watcher: Watcher, states: Sequence[RankState], shown_count: int) -> str:
     count = Counter(state.state for state in states)
     counts = ", ".join(f"{count[name]} {name}" for name in sorted(count))
     errors = [state.error for state in states if not state.byzantine and not isnan(state.error)]
     mean = f"; mean error of honest ranks {number(sum(errors) / len(errors))}" if errors else ""
-    selection = "" if shown == len(states) else f"; shown are {shown}: slowest, highest errors, failed"
+    selection = "" if shown_count == len(states) else f"; shown are {shown_count}: slowest, highest errors, failed"
     return f"{watcher.folder}: {len(states)} ranks, {counts}{mean}{selection}"
 
 
-def _render(watcher: Watcher, states: Sequence[RankState], most: int) -> Group | str:
+def _render(watcher: Watcher, states: Sequence[RankState], max_width: int) -> Group | str:
+    """Return the table of the ranks' states with its captions, for a terminal of ``max_width`` characters."""
     from rich.console import Group
 
     if not states:
         return f"{watcher.folder}: no rank has written an event yet"
-    selected = _select_ranks(states)
-    byzantine = {state.rank for state in states if state.byzantine}
-    cells = zip(*(_cells(watcher, one, byzantine) for one in selected), strict=True)
+    shown_states = _select_ranks(states)
+    byzantine_ranks = {state.rank for state in states if state.byzantine}
+    cells = zip(*(_cells(watcher, rank_state, byzantine_ranks) for rank_state in shown_states), strict=True)
     heads = ("task", "rank", "state", "round", "loss", "error", "least trusted", "rejected", "silent")
     columns = [Column(head, list(column), head in ("task", "state")) for head, column in zip(heads, cells, strict=True)]
     colours = {"failed": "red", "late": "yellow", "ended": "green"}
-    styles = [colours.get(one.state, "") for one in selected]
-    captions = [_caption(watcher, states, len(selected)), *watcher.warnings]
-    return Group(*tables(columns, most, 1, styles), *(fold_to_terminal(caption, "  ") for caption in captions))
+    styles = [colours.get(rank_state.state, "") for rank_state in shown_states]
+    captions = [_caption(watcher, states, len(shown_states)), *watcher.warnings]
+    return Group(*tables(columns, max_width, 1, styles), *(fold_to_terminal(caption, "  ") for caption in captions))
 
 
-def _cells(watcher: Watcher, one: RankState, byzantine: set[int]) -> list[str]:
-    least = ""
+def _cells(watcher: Watcher, state: RankState, byzantine_ranks: set[int]) -> list[str]:
+    trust_text = ""
     rounds = watcher.config.get("rounds", "?")
-    if one.least_trusted:
-        rank, trust = one.least_trusted
-        least = f"{rank}{' Byzantine' if rank in byzantine else ''}: {trust:.2f}"
+    if state.least_trusted:
+        rank, trust = state.least_trusted
+        trust_text = f"{rank}{' Byzantine' if rank in byzantine_ranks else ''}: {trust:.2f}"
     return [
-        in_lines(one.label + (" (Byzantine)" if one.byzantine else "")),
-        str(one.rank),
-        one.state,
-        str(max(one.round, 0)) + (f"/{rounds}" if rounds != OPEN_END else ""),
-        *("" if isnan(value) else number(value) for value in (one.loss, one.error)),
-        least,
-        str(one.rejected or ""),
-        f"{one.silence:.0f} s" if one.state in ("running", "late") else "",
+        in_lines(state.label + (" (Byzantine)" if state.byzantine else "")),
+        str(state.rank),
+        state.state,
+        str(max(state.round, 0)) + (f"/{rounds}" if rounds != OPEN_END else ""),
+        *("" if isnan(value) else number(value) for value in (state.loss, state.error)),
+        trust_text,
+        str(state.rejected or ""),
+        f"{state.silence:.0f} s" if state.state in ("running", "late") else "",
     ]
