@@ -2,9 +2,10 @@
 
 Theory of operation
 -------------------
-All ranks need the same step size, because a neighbour that moves much faster or more slowly is not followed. So each
+All ranks need the same step size, because a neighbour that moves much faster or more slowly cannot be followed. So each
 voter trains briefly with every candidate, and votes for the one that predicts a held-out part of its training rows
-best. A ballot can only name a candidate, and the median of the ballots lies between honest ones if most are honest.
+best. A ballot can only name a candidate, and the median of the ballots lies between honest ballots if most voters are
+honest.
 
 The result becomes an ordinary setting of the stored run, so a resumed run does not vote again.
 """
@@ -31,17 +32,17 @@ __all__ = ["choose_step_size", "count_ballots"]
 STEP_SIZES = (ADAM_STEP, 0.003, 0.007, 0.015)
 _TRIAL_STEPS = 100
 _TRIAL_SPEED = 2
-"""A trial takes steps of this multiple of the candidate, because it is much shorter than the run."""
+"""A trial multiplies the candidate step size by this factor, because a trial is much shorter than the run."""
 _HELD_OUT_SHARE = 0.2
 _MOST_VOTERS = 25
 
 
 def choose_step_size(plan: Plan, trusts_majority: bool) -> float:
-    """Return the step size of all ranks. In a job of several processes this is a collective call."""
-    ranks = plan.topology.size
-    voters = stream(plan.config.seed, Purpose.INIT, ranks).permutation(ranks)[:_MOST_VOTERS].tolist()
+    """Return the step size that the ranks choose by vote. In a job of several processes this is a collective call."""
+    rank_count = plan.topology.size
+    voters = stream(plan.config.seed, Purpose.INIT, rank_count).permutation(rank_count)[:_MOST_VOTERS].tolist()
     tasks = tasks_of(plan)
-    tasks.get(datasets_of(plan).ranks[0])  # This gathers the common scale, which needs processes without voters too.
+    tasks.get(datasets_of(plan).ranks[0])  # This gathers the common scale, so processes without voters must join.
 
     def fill_ballot(rank: int) -> list[Vec]:
         ballot = np.zeros(len(STEP_SIZES))
@@ -49,33 +50,40 @@ def choose_step_size(plan: Plan, trusts_majority: bool) -> float:
             ballot[np.argmin(scores)] = 1
         return [ballot]
 
-    answers = tasks.allgather("step size", fill_ballot)
-    return count_ballots((answers[rank][0] for rank in voters), trusts_majority)
+    ballots = tasks.allgather("step size", fill_ballot)
+    return count_ballots((ballots[rank][0] for rank in voters), trusts_majority)
 
 
 def count_ballots(ballots: Iterable[Vec], trusts_majority: bool) -> float:
-    """Return the median of the votes, or the smallest, which no majority can raise. A ballot of zeros abstains."""
+    """Return the median of the step sizes voted for, or without ``trusts_majority`` the smallest one.
+
+    No majority can raise the smallest vote. A ballot is a one-hot vector over ``STEP_SIZES``, or zeros to abstain.
+    """
     votes = [STEP_SIZES[int(ballot.argmax())] for ballot in ballots if ballot.any()] or [ADAM_STEP]
     return median_low(votes) if trusts_majority else min(votes)
 
 
 def _score_candidates(plan: Plan, rank: int) -> list[float]:
-    """Return a rank's held-out loss after the trial of each step size, or nothing if it cannot hold out a row."""
+    """Return a rank's held-out loss after the trial of each step size, or an empty list if it cannot hold out a row."""
     task = tasks_of(plan).get(rank)
     if not isinstance(task, NetworkTask):
         return []
     config = plan.config
-    start = datasets_of(plan).first_model(rank, task.dim) if config.start_from else None
-    start = np.asarray(task.start(stream(config.seed, Purpose.START)) if start is None else start, config.dtype)
-    # A task keeps the rows of each division, so a copy of it is divided.
-    kept, held_out, unit = prepare_trial(replace(task), _HELD_OUT_SHARE, start)
-    if not held_out.training_rows:
+    initial_model = datasets_of(plan).first_model(rank, task.dim) if config.start_from else None
+    initial_model = np.asarray(
+        task.start(stream(config.seed, Purpose.START)) if initial_model is None else initial_model, config.dtype
+    )
+    # A task caches each split of its rows, so the trial splits a copy of the task.
+    training_task, held_out_task, loss_scale = prepare_trial(replace(task), _HELD_OUT_SHARE, initial_model)
+    if not held_out_task.training_rows:
         return []
-    moments = Moments(np.zeros_like(start), np.zeros_like(start), 0)
+    moments = Moments(np.zeros_like(initial_model), np.zeros_like(initial_model), 0)
     scores = []
     for step_size in STEP_SIZES:
-        batches = stream(config.seed, Purpose.BATCH, rank) if tasks_of(plan).is_stochastic(task) else None
+        batch_rng = stream(config.seed, Purpose.BATCH, rank) if tasks_of(plan).is_stochastic(task) else None
         with np.errstate(all="ignore"):  # A trial that diverges gets the worst score.
-            model, _ = adam(kept.grad, start, batches, _TRIAL_SPEED * step_size, _TRIAL_STEPS, 0.0, moments)
-            scores.append(float(bound_losses(held_out.row_losses(model[None]), unit).mean()))
+            model, _ = adam(
+                training_task.grad, initial_model, batch_rng, _TRIAL_SPEED * step_size, _TRIAL_STEPS, 0.0, moments
+            )
+            scores.append(float(bound_losses(held_out_task.row_losses(model[None]), loss_scale).mean()))
     return scores

@@ -1,4 +1,4 @@
-"""The choice that ``--algorithm auto`` makes, and the sentence that reports it."""
+"""The choice of a method by ``--algorithm auto``, and the note that reports this choice."""
 
 from __future__ import annotations
 
@@ -38,14 +38,16 @@ _ADVISED_NEIGHBOURS = 6
 def plan_auto(auto: Auto, draft: Draft) -> Plan:
     """Return the plan of the mixed model if settings and tasks allow it, and otherwise that of empirical Bayes.
 
-    Networks, and other tasks of the user's own that have no likelihood, get the median pull.
+    Neural networks, and user-defined tasks that have no likelihood, get 'median-pull'.
     """
     if draft.config.task and find("task", draft.config.task["name"]) in (CNN, MLP, Torch):
         return _plan_median_pull(auto, draft, has_rows=True)
     obstacle = _find_obstacle_in_settings(auto, draft.config)
     if not obstacle:
-        settings = {name: getattr(auto, name) for name in (*_MIXED_SETTINGS, "validation_folds", "trust_majority")}
-        plan, obstacle = try_mixed_model(MixedModel(**settings, complete_rows=True), draft)
+        mixed_settings = {
+            name: getattr(auto, name) for name in (*_MIXED_SETTINGS, "validation_folds", "trust_majority")
+        }
+        plan, obstacle = try_mixed_model(MixedModel(**mixed_settings, complete_rows=True), draft)
         if not (obstacle or _asks_for_effects(auto, plan)) and has_sparse_models(plan):
             obstacle = "most tasks have fewer rows than features, and rely on a few of these" + advise(
                 "algorithm", "mixed-model", " ({} gives effects and intervals)"
@@ -75,6 +77,7 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
 
 
 def _record_choice(plan: Plan, reason: str) -> Plan:
+    """Return the plan with a decision that records its method as the choice of ``auto``."""
     return with_settings(plan, settings_of(plan).decide("algorithm", plan.config.algorithm, reason, Notice.NOTE))
 
 
@@ -85,7 +88,10 @@ def _asks_for_effects(auto: Auto, plan: Plan) -> bool:
 
 
 def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
-    """Return the plan for networks; raise ConfigError if ``auto`` has settings of the methods for linear models."""
+    """Return the plan of 'median-pull'. ``has_rows`` says whether the tasks are neural networks whose rows dmtl holds.
+
+    Raises ConfigError if ``auto`` has settings that belong to the methods for linear models.
+    """
     if replace(auto, summaries=True, validation_folds=0, trust_majority=True, step_size=None) != Auto():
         raise ConfigError("'auto' has settings for linear models, and this task has no likelihood. Leave them out.")
     check_schedule(auto.step_size, "'auto' step_size")
@@ -107,40 +113,42 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
     plan = draft.assemble(replace(method, step_size=auto.step_size))
     if has_rows and _needs_own_scales(plan, draft.config):
         reason = "each task has its own scale, because targets differ far more between tasks than within them."
-        scales = [Decision(name, "own", reason, Notice.NOTE) for name in ("standardise", "targets")]
-        settings = settings_of(plan).record(scales, revises=True)
-        plan = replace(with_settings(plan, settings))  # This copy shares no scaled rows.
-    is_open = auto.step_size is None and "step_size" not in draft.config.tune
-    if is_open and has_rows and method.lasting:
+        scale_decisions = [Decision(name, "own", reason, Notice.NOTE) for name in ("standardise", "targets")]
+        log = settings_of(plan).record(scale_decisions, revises=True)
+        plan = replace(with_settings(plan, log))  # The copy does not reuse the cache of scaled rows.
+    is_step_size_unset = auto.step_size is None and "step_size" not in draft.config.tune
+    if is_step_size_unset and has_rows and method.lasting:
         step_size = choose_step_size(plan, auto.trust_majority)
-        chosen = draft.assemble(replace(method, step_size=step_size))
+        plan_with_step = draft.assemble(replace(method, step_size=step_size))
         reason = f"the ranks chose step_size={step_size} by short trials on their own rows."
-        settings = settings_of(plan).decide(METHOD + "step_size", step_size, reason, Notice.LOG)
-        settings = settings.spell_out(algorithm=chosen.config.algorithm)
-        plan = with_settings(plan, settings, method=chosen.method, algorithm=chosen.algorithm)
+        log = settings_of(plan).decide(METHOD + "step_size", step_size, reason, Notice.LOG)
+        log = log.spell_out(algorithm=plan_with_step.config.algorithm)
+        plan = with_settings(plan, log, method=plan_with_step.method, algorithm=plan_with_step.algorithm)
     return vary(_record_choice(plan, note), inferences=(*plan.inferences, *_advise_neighbours(plan)))
 
 
 def _advise_neighbours(plan: Plan) -> list[str]:
-    """Return a sentence if most ranks could have twice as many neighbours, up to the advised number."""
-    ranks = plan.topology.size
-    advised = min(_ADVISED_NEIGHBOURS, ranks - 1)
-    usual = median_high(plan.topology.mixing.links.degree.tolist())
-    if not 0 < 2 * usual <= advised:
+    """Return advice to use a denser graph if the median degree is at most half the advised one, or an empty list."""
+    rank_count = plan.topology.size
+    advised_degree = min(_ADVISED_NEIGHBOURS, rank_count - 1)
+    median_degree = median_high(plan.topology.mixing.links.degree.tolist())
+    if not 0 < 2 * median_degree <= advised_degree:
         return []
-    graph = "complete" if advised == ranks - 1 else f"random-regular:d={advised}"
-    advice = advise("topology", graph, " ({})")
-    return [f"neural networks usually gain more with {advised} neighbours than with {usual}" + advice + "."]
+    topology_name = "complete" if advised_degree == rank_count - 1 else f"random-regular:d={advised_degree}"
+    advice = advise("topology", topology_name, " ({})")
+    return [
+        f"neural networks usually gain more with {advised_degree} neighbours than with {median_degree}" + advice + "."
+    ]
 
 
-def _needs_own_scales(plan: Plan, given: Config) -> bool:
-    """Return whether the user has left the scale open, and a network would learn little on the common one."""
-    is_open = given.standardise == given.targets == "auto" and not (given.features or given.start_from)
-    return is_open and not isinstance(plan.task, GivenTasks) and datasets_of(plan).hides_targets()
+def _needs_own_scales(plan: Plan, request: Config) -> bool:
+    """Return whether the user has not set the scaling, and a neural network would learn little on the common scale."""
+    is_scale_unset = request.standardise == request.targets == "auto" and not (request.features or request.start_from)
+    return is_scale_unset and not isinstance(plan.task, GivenTasks) and datasets_of(plan).hides_targets()
 
 
 def _make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:
-    """Return the primal-dual method; raise ConfigError if a setting asks for the mixed model despite the obstacle."""
+    """Return 'empirical-bayes'; raise ConfigError if a setting asks for the mixed model despite the obstacle."""
     for name in _MIXED_SETTINGS:
         if getattr(auto, name) != getattr(MixedModel(), name):
             raise ConfigError(
@@ -151,14 +159,14 @@ def _make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:
 
 
 def _find_obstacle_in_settings(auto: Auto, config: Config) -> str:
-    """Return a clause that says why the settings of a run call for 'empirical-bayes'; empty if they do not."""
-    default = EmpiricalBayes()
-    has_own_settings = (auto.directions, auto.folds) != (default.directions, default.folds)
+    """Return a clause that says why the settings of a run call for 'empirical-bayes', or an empty string."""
+    default_method = EmpiricalBayes()
+    has_bayes_settings = (auto.directions, auto.folds) != (default_method.directions, default_method.folds)
     if not isinstance(config.algorithm, Given):
-        has_own_settings = bool(config.algorithm.keys() & {"", "directions", "folds"})
+        has_bayes_settings = bool(config.algorithm.keys() & {"", "directions", "folds"})
     obstacles = {
         "summaries=false keeps summaries at their sites": not auto.summaries,
-        "directions and folds are settings of 'empirical-bayes'": has_own_settings,
+        "directions and folds are settings of 'empirical-bayes'": has_bayes_settings,
         "the settings are those of an earlier release": true_format(config) < FIRST_FORMAT_WITH_SUMMARIES,
         "a screen of messages was given": config.screen not in ([{"name": "average"}], [{"name": "auto"}]),
         "sealed summaries cannot be compressed": config.compressor,
@@ -171,7 +179,7 @@ def _find_obstacle_in_settings(auto: Auto, config: Config) -> str:
 
 
 def _describe_choice(obstacle: str) -> str:
-    """Return the sentence for the user; ``obstacle`` is what spoke against the mixed model."""
+    """Return the note on the chosen method. ``obstacle`` is the reason against the mixed model, or an empty string."""
     if obstacle:
         return f"'auto' chose 'empirical-bayes', because {obstacle}."
     advice = advise("algorithm", "auto:summaries=false", " ({} keeps them back).")

@@ -1,4 +1,8 @@
-"""Set up ``mixed-model`` for a run: its design and schedule, and the seals that ranks announce before round 0."""
+"""Set up ``mixed-model`` for a run: its design, its schedule, and the seals that ranks announce before round 0.
+
+A summary holds the sufficient statistics of one task. Ranks relay summaries as signed records, and a seal is the
+commitment by which the other ranks verify the records of a rank.
+"""
 
 from __future__ import annotations
 
@@ -42,14 +46,14 @@ __all__ = ["SITE_SECRET", "gather_facts", "plan_mixed_model", "renew_gossip", "t
 T = TypeVar("T")
 
 SITE_SECRET = "DMTL_SITE_SECRET"
-"""The environment variable with a secret of the site, which enters its signing key."""
+"""The environment variable that holds a secret of the site, from which its signing key is partly derived."""
 MOST_PARAMETERS = 1500
 PACED_ROUNDS = 60
-"""The least rounds with ``--pace``, which is given so that ranks have time to return."""
+"""The minimum number of rounds with ``--pace``, an option that users give so that lost ranks have time to rejoin."""
 FEW_RANKS = 32
-"""Up to so many, each rank relays for itself. That costs little, and a rank that has died can return within a pass."""
+"""Up to this number of ranks, each rank relays records itself. This is cheap, and a dead rank can rejoin in a pass."""
 FEW_NUMBERS = 2**17
-"""The same holds only while the curvatures of all summaries have no more numbers."""
+"""Above this total size of the summaries' curvature matrices, processes relay records for their ranks."""
 
 
 def plan_mixed_model(method: MixedModel, draft: Draft) -> Plan:
@@ -62,18 +66,18 @@ def plan_mixed_model(method: MixedModel, draft: Draft) -> Plan:
 
 
 def try_mixed_model(method: MixedModel, draft: Draft) -> tuple[Plan, str]:
-    """Return the plan for ``auto``, and a clause that says why another method suits better; empty if none does."""
+    """Return the mixed model's plan for ``auto``, and a clause that says why another method suits better, or ""."""
     plan = draft.assemble(method)
     if obstacle := _find_obstacle(plan, method, is_chosen_by_auto=True):
         return plan, obstacle
-    plan, needed = _add_gossip(_drop_disputed_scales(plan, draft), method, draft.config.rounds, draft.has_runner)
-    if needed > plan.config.rounds:
-        return plan, f"summaries need {needed} rounds on this graph and --rounds gives fewer"
+    plan, needed_rounds = _add_gossip(_drop_disputed_scales(plan, draft), method, draft.config.rounds, draft.has_runner)
+    if needed_rounds > plan.config.rounds:
+        return plan, f"summaries need {needed_rounds} rounds on this graph and --rounds gives fewer"
     return plan, ""
 
 
 def renew_gossip(plan: Plan) -> Plan:
-    """Return a finished plan with a new session that takes the same rounds. It is collective."""
+    """Return a copy of a finished plan with a new relay session of the same length. The call is collective."""
     method = cast(MixedModel, plan.method)
     if plan.steps_jointly:  # The folds matter only through the size of the messages, which sets the rounds of ranks.
         method = replace(method, flooding="processes", validation_folds=0)
@@ -83,18 +87,20 @@ def renew_gossip(plan: Plan) -> Plan:
 
 
 def _drop_disputed_scales(plan: Plan, draft: Draft) -> Plan:
-    """Return the plan in the user's own units where a majority has spoilt a scale that the user has not asked for.
+    """Return the plan without scaling where the sites dispute a common scale that the user has not asked for.
 
-    The mixed model needs the same units on all ranks, but no particular ones: each fit scales its tasks itself.
+    The mixed model needs the same units on all ranks, but no particular units: each fit scales its tasks itself.
     """
     if plan.config.features or plan.config.start_from or isinstance(plan.task, GivenTasks):
         return plan
-    disputed = [name for name in datasets_of(plan).list_disputed_scales() if getattr(draft.config, name) == "auto"]
-    if not disputed:
+    disputed_scales = [
+        name for name in datasets_of(plan).list_disputed_scales() if getattr(draft.config, name) == "auto"
+    ]
+    if not disputed_scales:
         return plan
     reason = "the sites dispute the common scale, so the mixed model keeps the units of the data."
-    settings = settings_of(plan).record([Decision(name, "none", reason) for name in disputed], revises=True)
-    return replace(with_settings(plan, settings))  # This copy shares no scaled rows.
+    log = settings_of(plan).record([Decision(name, "none", reason) for name in disputed_scales], revises=True)
+    return replace(with_settings(plan, log))  # The copy does not reuse the cache of scaled rows.
 
 
 def _may_share(plan: Plan, rank: int, design: Design) -> bool:
@@ -103,7 +109,7 @@ def _may_share(plan: Plan, rank: int, design: Design) -> bool:
 
 
 def _check_settings(config: Config) -> None:
-    """Raise CompatibilityError for options that concern rounds of models."""
+    """Raise CompatibilityError for options that apply only to methods which exchange models in each round."""
     options = {
         "--compress": config.compressor,
         "--stop": config.stop,
@@ -118,23 +124,23 @@ def _check_settings(config: Config) -> None:
 
 
 def _find_obstacle(plan: Plan, method: MixedModel, is_chosen_by_auto: bool) -> str:
-    """Return a clause that says why the tasks call for another method; empty if they do not. It is collective."""
+    """Return a clause that says why the tasks call for another method, or an empty string. The call is collective."""
     task = tasks_of(plan).get(datasets_of(plan).ranks[0])
-    most = AUTO_PARAMETERS if is_chosen_by_auto else MOST_PARAMETERS
-    if task.dim > 2 * most:  # Even without the scores of the first class, at least half of them are free.
-        return f"a summary of {task.dim:,} parameters is too large (at most {most:,})"
+    max_parameters = AUTO_PARAMETERS if is_chosen_by_auto else MOST_PARAMETERS
+    if task.dim > 2 * max_parameters:  # Without the first class, at least half of the parameters are still free.
+        return f"a summary of {task.dim:,} parameters is too large (at most {max_parameters:,})"
     if not isinstance(task, Likelihood) or task._observations() is None:
         return "the loss is none of least-squares, logistic, softmax, poisson and negative-binomial"
     design = _describe_design(plan, method)
     parameters = design.parameters
-    if parameters > most:
-        return f"a summary of {parameters:,} parameters is too large (at most {most:,})"
-    ranks = plan.topology.size
-    withholding = sum(not shares for shares, _ in _ask_for_offers(plan, design))
-    if withholding > ranks / 2 if is_chosen_by_auto else withholding == ranks:
+    if parameters > max_parameters:
+        return f"a summary of {parameters:,} parameters is too large (at most {max_parameters:,})"
+    rank_count = plan.topology.size
+    withholding_count = sum(not can_share for can_share, _ in _ask_for_offers(plan, design))
+    if withholding_count > rank_count / 2 if is_chosen_by_auto else withholding_count == rank_count:
         return (
-            f"{withholding} of {ranks} sites have too few rows to share a summary of {parameters} parameters (each "
-            f"needs {ROWS_PER_PARAMETER * design.features}"
+            f"{withholding_count} of {rank_count} sites have too few rows to share a summary of {parameters} "
+            f"parameters (each needs {ROWS_PER_PARAMETER * design.features}"
             + advise("data.min_count", 1, "; {} lifts this protection")
             + ")"
         )
@@ -142,74 +148,84 @@ def _find_obstacle(plan: Plan, method: MixedModel, is_chosen_by_auto: bool) -> s
 
 
 def _ask_for_offers(plan: Plan, design: Design) -> Sequence[tuple[bool, bool]]:
-    """Return whether each rank shares a summary, and whether that has rows with gaps. It is collective."""
+    """Return for each rank whether it shares a summary, and whether the summarised rows have missing values.
 
-    def offer(rank: int) -> tuple[bool, bool]:
-        shares = _may_share(plan, rank, design)
+    The call is collective.
+    """
+
+    def get_flags(rank: int) -> tuple[bool, bool]:
+        can_share = _may_share(plan, rank, design)
         datasets = datasets_of(plan)
-        return shares, shares and not datasets.is_complete and bool(np.isnan(entries(datasets.unscaled(rank).x)).any())
+        return can_share, can_share and not datasets.is_complete and bool(
+            np.isnan(entries(datasets.unscaled(rank).x)).any()
+        )
 
-    return gather_facts(plan, "shares a summary", offer, tuple[bool, bool])
+    return gather_facts(plan, "shares a summary", get_flags, tuple[bool, bool])
 
 
-def _add_gossip(plan: Plan, method: MixedModel, given_rounds: int, has_runner: bool) -> tuple[Plan, int]:
-    """Return the plan with the algorithm of honest ranks, and the rounds that this needs on the graph."""
+def _add_gossip(plan: Plan, method: MixedModel, requested_rounds: int, has_runner: bool) -> tuple[Plan, int]:
+    """Return the plan with the honest ranks' relay algorithm, and the number of rounds that it needs on the graph."""
     config = plan.config
     design = _describe_design(plan, method)
     is_joint = _choose_joint_rounds(plan, method, design, has_runner)
-    is_former = true_format(config) < FIRST_FORMAT_WITH_SAMPLES
+    is_former_format = true_format(config) < FIRST_FORMAT_WITH_SAMPLES
     links = plan.topology.mixing.links
-    if is_former:
+    if is_former_format:
         selection = Selection(links, min(method.nearest, links.size) or count_former_nearest(links.size, design))
     else:
-        count = min(method.nearest, links.size) or count_affordable(links.size, design, has_own_stores=not is_joint)
-        tie_breaker = make_tie_breaker(config.seed, links.size) if count < links.size else None
-        selection = Selection(links, count, not method.nearest, tie_breaker)
+        record_count = min(method.nearest, links.size) or count_affordable(
+            links.size, design, has_own_stores=not is_joint
+        )
+        tie_breaker = make_tie_breaker(config.seed, links.size) if record_count < links.size else None
+        selection = Selection(links, record_count, not method.nearest, tie_breaker)
     design = design._replace(
         certify=method.certify or links.size // 5,
         sampled_share=selection.count / links.size if selection.is_sample else 1.0,
         has_filled_gaps=any(has_gaps for _, has_gaps in _ask_for_offers(plan, design)),
         deciding_tasks=_list_deciding_tasks(plan, design),
     )
-    # Mapped features have curves in place of effects.
-    has_complete = method.complete_rows and design.has_filled_gaps and not config.features
-    codec = Codec(design, config.dtype, 1 + has_complete + method.validation_folds)
+    # With a feature map, the results are curves and not effects, so no fit on complete rows is needed.
+    has_complete_subset = method.complete_rows and design.has_filled_gaps and not config.features
+    codec = Codec(design, config.dtype, 1 + has_complete_subset + method.validation_folds)
     if is_joint:
         schedule = Schedule(slots=1, passes=count_passes(design), period=1, delay=0, is_joint=True)
     else:
-        changing = plan.changing is not None
+        is_time_varying = plan.changing is not None
         schedule = plan_schedule(
-            selection, count_passes(design), codec.record_bytes, plan.conditions, changing, is_former
+            selection, count_passes(design), codec.record_bytes, plan.conditions, is_time_varying, is_former_format
         )
-    schedule = schedule.stretch(given_rounds or (PACED_ROUNDS if config.pace else 0))
-    spec = config.algorithm | {"flooding": "processes" if is_joint else "ranks", "complete_rows": has_complete}
-    plan = decide_relay_rounds(plan, given_rounds, schedule.rounds)
-    settings = settings_of(plan).spell_out(algorithm=spec)
+    schedule = schedule.stretch(requested_rounds or (PACED_ROUNDS if config.pace else 0))
+    spec = config.algorithm | {"flooding": "processes" if is_joint else "ranks", "complete_rows": has_complete_subset}
+    plan = decide_relay_rounds(plan, requested_rounds, schedule.rounds)
+    log = settings_of(plan).spell_out(algorithm=spec)
     algorithm = Gossip(Session(codec, schedule, selection))
-    setup = partial(_prepare, has_complete=has_complete, folds=method.validation_folds)
-    return with_settings(plan, settings, algorithm=algorithm, setup=setup), schedule.rounds
+    setup = partial(_prepare, has_complete_subset=has_complete_subset, folds=method.validation_folds)
+    return with_settings(plan, log, algorithm=algorithm, setup=setup), schedule.rounds
 
 
 def _choose_joint_rounds(plan: Plan, method: MixedModel, design: Design, has_runner: bool) -> bool:
-    """Return whether processes relay for their ranks; raise CompatibilityError if they are asked to and cannot."""
+    """Return whether each process relays the records for all its ranks together, in so-called joint rounds.
+
+    Raises CompatibilityError if the user asks for this with ``flooding=processes`` and it is not possible.
+    """
     obstacle = _find_obstacle_to_joint_rounds(plan, method)
     if method.flooding == "processes" and obstacle:
         raise CompatibilityError(f"'mixed-model' has flooding=processes, and {obstacle}. Give flooding=ranks.")
     if method.flooding != "auto":
         return method.flooding == "processes"
-    # Where each rank has a process, it holds and checks each record once anyway.
-    ranks = plan.topology.size
-    shares_processes = ranks > (plan.seat.size if plan.seat else 1)
-    if plan.seat and plan.seat.delivers:  # Under MPI, a process for each task must not cost any summary.
-        shares_processes |= count_affordable(ranks, design, True) < count_affordable(ranks, design, False)
-    is_large = ranks > FEW_RANKS or ranks * design.parameters**2 > FEW_NUMBERS
+    # If each rank has its own process, a process stores and checks each record only once anyway.
+    rank_count = plan.topology.size
+    shares_processes = rank_count > (plan.seat.size if plan.seat else 1)
+    if plan.seat and plan.seat.delivers:  # Under MPI, one process per task must not mean fewer summaries.
+        shares_processes |= count_affordable(rank_count, design, True) < count_affordable(rank_count, design, False)
+    is_large = rank_count > FEW_RANKS or rank_count * design.parameters**2 > FEW_NUMBERS
     return has_runner and shares_processes and is_large and not obstacle
 
 
 def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
-    """Return a clause that says why it matters which way a record takes; empty if it does not."""
+    """Return a clause that says why records must be relayed link by link, or an empty string."""
     conditions = plan.conditions
-    conducts = [one.attack._conduct_with_summaries() for one in plan.byzantine.values() if one.attack]
+    conducts = [faults.attack._conduct_with_summaries() for faults in plan.byzantine.values() if faults.attack]
     if method.flooding == "processes" and _is_silence(plan):
         conducts = []
     obstacles = {
@@ -224,11 +240,10 @@ def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
 
 
 def _is_silence(plan: Plan) -> bool:
-    """Return whether no Byzantine rank sends anything."""
     return all(isinstance(faults.attack, Silent) for faults in plan.byzantine.values())
 
 
-def _prepare(plan: Plan, has_complete: bool, folds: int) -> Mapping[int, Gossip]:
+def _prepare(plan: Plan, has_complete_subset: bool, folds: int) -> Mapping[int, Gossip]:
     """Summarise the rows of the ranks of this process, and announce the seals of all ranks.
 
     Returns the algorithms of the Byzantine ranks that forge summaries.
@@ -237,45 +252,51 @@ def _prepare(plan: Plan, has_complete: bool, folds: int) -> Mapping[int, Gossip]
     tasks = {rank: tasks_of(plan).get(rank) for rank in datasets_of(plan).ranks}
     site_secret = os.environb.get(SITE_SECRET.encode(), b"")
     session.prepare(tasks, site_secret, true_format(plan.config) < FIRST_FORMAT_WITH_SAMPLES)
-    sharing = {rank for rank in tasks if _may_share(plan, rank, session.design)}
-    session.subsets = add_subsets(plan, session.subsets[0], has_complete, folds, sharing)
+    sharing_ranks = {rank for rank in tasks if _may_share(plan, rank, session.design)}
+    session.subsets = add_subsets(plan, session.subsets[0], has_complete_subset, folds, sharing_ranks)
     session.shares_folds = bool(plan.own and (plan.own.has_whole_table or not plan.apart))
 
-    attacks = {rank: byzantine.attack for rank, byzantine in plan.byzantine.items() if byzantine.attack}
+    attacks = {rank: faults.attack for rank, faults in plan.byzantine.items() if faults.attack}
     conducts = {rank: conduct for rank, attack in attacks.items() if (conduct := attack._conduct_with_summaries())}
     session.byzantine = frozenset(plan.byzantine)
     session.droppers = frozenset(rank for rank, conduct in conducts.items() if conduct.relay == "drop")
     if plan.steps_jointly and _is_silence(plan):
         session.droppers = session.byzantine
         session.silent = session.byzantine
-    senders = sharing & session.selection.senders
-    forged = {rank: session.summarise_first(rank) for rank in senders.intersection(conducts)}
-    forgeries: dict[int, list[Forgery | None]] = {rank: [] for rank in forged}
+    senders = sharing_ranks & session.selection.senders
+    forged_summaries = {rank: session.summarise_first(rank) for rank in senders.intersection(conducts)}
+    forgeries: dict[int, list[Forgery | None]] = {rank: [] for rank in forged_summaries}
     for index in range(len(session.subsets)) if conducts else ():
-        of_subset = _forge_first(plan, session, index, conducts, senders)
-        for rank, summaries in forged.items():
-            forgery, summaries[index] = of_subset.get(rank, (None, summaries[index]))
+        subset_forgeries = _forge_first(plan, session, index, conducts, senders)
+        for rank, summaries in forged_summaries.items():
+            forgery, summaries[index] = subset_forgeries.get(rank, (None, summaries[index]))
             forgeries[rank].append(forgery)
 
     def announce(rank: int) -> bytes:
-        return session.announce(rank, forged.get(rank)) if rank in senders else b""
+        return session.announce(rank, forged_summaries.get(rank)) if rank in senders else b""
 
     topic = "seal of the summary"
-    if plan.own:  # So a rank has sealed its summaries before it sees the sums for the pooled model.
+    if plan.own:  # This makes a rank seal its summaries before it sees the sums for the pooled model.
         plan.own.send_ahead(topic, announce)
     if folds:
-        fit_pooled_models(plan, session.subsets[-folds:], sharing)
+        fit_pooled_models(plan, session.subsets[-folds:], sharing_ranks)
     session.accept(gather_facts(plan, topic, announce, bytes))
-    return {rank: ByzantineGossip(session, conducts[rank], tuple(own)) for rank, own in forgeries.items()}
+    return {
+        rank: ByzantineGossip(session, conducts[rank], tuple(rank_forgeries))
+        for rank, rank_forgeries in forgeries.items()
+    }
 
 
 def _forge_first(
-    plan: Plan, session: Session, index: int, conducts: Mapping[int, Conduct], senders: set[int]
+    plan: Plan, session: Session, subset_index: int, conducts: Mapping[int, Conduct], senders: set[int]
 ) -> dict[int, tuple[Forgery, Summary]]:
-    """Return the forgery and the false first summary of one subset, for the forging ``senders`` of this process."""
-    subset = session.subsets[index]
+    """Return the forgery and the false first summary of each attacker of this process that is among the ``senders``.
 
-    def flatten(rank: int) -> bytes:
+    ``subset_index`` selects the subset of rows that is summarised. The call is collective.
+    """
+    subset = session.subsets[subset_index]
+
+    def encode_summary(rank: int) -> bytes:
         if rank not in senders or not subset.find_shared(rank):
             return b""
         summary = subset.summarise_first(rank)
@@ -283,74 +304,105 @@ def _forge_first(
             (summary.curvature.ravel(), summary.linear, summary[2:4], summary.dispersion_sums)
         ).tobytes()
 
-    size = session.design.parameters
+    parameter_count = session.design.parameters
     summaries = {}
-    for rank, data in enumerate(gather_facts(plan, f"summary for a simulated attacker, {index}", flatten, bytes)):
-        if len(data) == 8 * (size * size + size + 2 + session.design.dispersion_numbers):
-            curvature, linear, (squares, rows), sums = np.split(np.frombuffer(data), np.cumsum([size * size, size, 2]))
-            summaries[rank] = Summary(curvature.reshape(size, size), linear, float(squares), int(rows), sums)
+    for rank, payload in enumerate(
+        gather_facts(plan, f"summary for a simulated attacker, {subset_index}", encode_summary, bytes)
+    ):
+        if len(payload) == 8 * (
+            parameter_count * parameter_count + parameter_count + 2 + session.design.dispersion_numbers
+        ):
+            curvature, linear_term, (sum_of_squares, row_count), dispersion_sums = np.split(
+                np.frombuffer(payload), np.cumsum([parameter_count * parameter_count, parameter_count, 2])
+            )
+            summaries[rank] = Summary(
+                curvature.reshape(parameter_count, parameter_count),
+                linear_term,
+                float(sum_of_squares),
+                int(row_count),
+                dispersion_sums,
+            )
     colluders = tuple(sorted(conducts.keys() & summaries.keys()))
-    own_colluders = [rank for rank in colluders if rank in senders]
-    if not own_colluders:
+    local_colluders = [rank for rank in colluders if rank in senders]
+    if not local_colluders:
         return {}
     rehearsal = FitRehearsal(summaries, colluders, session.design)
-    distinct = dict.fromkeys(conducts[rank] for rank in own_colluders)
-    by_conduct = {conduct: conduct.forge(rehearsal, plan.config.seed) for conduct in distinct}
-    forgeries = {rank: by_conduct[conducts[rank]][rank] for rank in own_colluders}
+    distinct_conducts = dict.fromkeys(conducts[rank] for rank in local_colluders)
+    forgeries_by_conduct = {conduct: conduct.forge(rehearsal, plan.config.seed) for conduct in distinct_conducts}
+    forgeries = {rank: forgeries_by_conduct[conducts[rank]][rank] for rank in local_colluders}
     return {
         rank: (forgery, falsify(subset.summarise_first(rank), forgery, rehearsal.mean, rehearsal.noise, session.design))
         for rank, forgery in forgeries.items()
     }
 
 
-def gather_facts(plan: Plan, topic: str, fact: Callable[[int], T], kind: type[T]) -> Sequence[T]:
-    """Return ``fact(rank)`` of all ranks; it is collective."""
-    return plan.own.ask(topic, fact, kind) if plan.own else [fact(rank) for rank in range(plan.topology.size)]
+def gather_facts(plan: Plan, topic: str, compute_fact: Callable[[int], T], fact_type: type[T]) -> Sequence[T]:
+    """Return the value of ``compute_fact(rank)`` for every rank of the run, in rank order. The call is collective."""
+    return (
+        plan.own.ask(topic, compute_fact, fact_type)
+        if plan.own
+        else [compute_fact(rank) for rank in range(plan.topology.size)]
+    )
 
 
 def _describe_design(plan: Plan, method: MixedModel) -> Design:
+    """Return the design of the mixed model: its family, its dimensions and its random effects."""
     task = tasks_of(plan).get(datasets_of(plan).ranks[0])
-    rows = task._observations() if isinstance(task, Likelihood) else None
-    assert rows is not None
-    features = rows.x.shape[1]
-    scores = task.dim // features - (rows.family == "categorical")
+    observations = task._observations() if isinstance(task, Likelihood) else None
+    assert observations is not None
+    feature_count = observations.x.shape[1]
+    score_count = task.dim // feature_count - (observations.family == "categorical")
     has_intercept = bool(task.intercepts)
-    random = _find_random_features(plan, method.random.strip(), features - has_intercept)
+    random_features = _find_random_features(plan, method.random.strip(), feature_count - has_intercept)
     has_levels = method.random.strip() != "0"
     dictionary = datasets_of(plan).agree_on_dictionary()
     groups = dictionary.groups if dictionary else ()
-    design = Design(rows.family, features, scores, has_intercept, random, method.robust, has_levels, groups)
-    if rows.dispersion or rows.groups is not None:
+    design = Design(
+        observations.family,
+        feature_count,
+        score_count,
+        has_intercept,
+        random_features,
+        method.robust,
+        has_levels,
+        groups,
+    )
+    if observations.dispersion or observations.groups is not None:
         design = design._replace(dispersion="estimated")
-    elif rows.family == "poisson" and true_format(plan.config) >= FIRST_FORMAT_WITH_SAMPLES:
-        # A stopped run of an earlier format goes on with the records that it has.
+    elif observations.family == "poisson" and true_format(plan.config) >= FIRST_FORMAT_WITH_SAMPLES:
+        # Earlier formats are excluded, so that their stopped runs can resume with their stored records.
         design = design._replace(dispersion="tested")
-    return design._replace(coding=_find_coding(plan, features - has_intercept), trust_majority=method.trust_majority)
+    return design._replace(
+        coding=_find_coding(plan, feature_count - has_intercept), trust_majority=method.trust_majority
+    )
 
 
-def _find_coding(plan: Plan, slopes: int) -> Coding | None:
-    """Return how the user's columns have become the features; None unless that is the same linear map on all ranks."""
+def _find_coding(plan: Plan, slope_count: int) -> Coding | None:
+    """Return the linear map from the user's columns to the features, or None unless all ranks have the same one."""
     config = plan.config
     has_own_scales = config.shift or "own" in (config.standardise, config.targets)
     if config.features or has_own_scales or isinstance(plan.task, GivenTasks):
         return None
     rank = datasets_of(plan).ranks[0]
     scale, _ = datasets_of(plan).scaling(rank)
-    level, unit = datasets_of(plan).units(rank)
-    coding = describe_coding(plan.pool.schema, scale.mean, scale.deviation, level / unit)
-    return coding if len(scale.mean) == slopes else None
+    target_mean, target_scale = datasets_of(plan).units(rank)
+    coding = describe_coding(plan.pool.schema, scale.mean, scale.deviation, target_mean / target_scale)
+    return coding if len(scale.mean) == slope_count else None
 
 
 def _list_deciding_tasks(plan: Plan, design: Design) -> tuple[int, ...]:
-    """Return the pool's ``deciding_tasks`` of the features that have an effect, which the first levels have not."""
+    """Return the pool's ``deciding_tasks`` without the entries of reference levels, which have no coefficient."""
     if not design.coding:
         return ()
-    references = {1 + levels[0] for levels in design.coding.levels}
-    return tuple(count for index, count in enumerate(plan.pool.deciding_tasks) if index not in references)
+    reference_indices = {1 + levels[0] for levels in design.coding.levels}
+    return tuple(count for index, count in enumerate(plan.pool.deciding_tasks) if index not in reference_indices)
 
 
-def _find_random_features(plan: Plan, text: str, count: int) -> tuple[int, ...] | None:
-    """Return the features that the setting ``random`` names; a categorical column stands for all its levels."""
+def _find_random_features(plan: Plan, text: str, feature_count: int) -> tuple[int, ...] | None:
+    """Return the indices of the features that the setting ``random`` names, or None if ``text`` is empty.
+
+    A categorical column stands for all its levels.
+    """
     if not text:
         return None
     if text in ("0", "1"):
@@ -359,14 +411,14 @@ def _find_random_features(plan: Plan, text: str, count: int) -> tuple[int, ...] 
         return schema.formula.random_features
     if plan.config.features:
         raise ConfigError(f"random={text} names columns, and --features replaces them. Leave out one of the two.")
-    numbered = [f"x{feature}" for feature in range(count)]
-    names = plan.pool.features or numbered
+    numbered_names = [f"x{feature}" for feature in range(feature_count)]
+    names = plan.pool.features or numbered_names
     columns = [name.partition("=")[0] for name in names]
-    # The features of the data that come with dmtl also go by their numbers.
-    spellings = list(zip(names, columns, names if plan.pool.schema else numbered, strict=True))
+    # The features of the bundled data sets can also be named by number, as x0, x1 and so on.
+    aliases = list(zip(names, columns, names if plan.pool.schema else numbered_names, strict=True))
     features: set[int] = set()
     for name in [text] if text in names else map(str.strip, text.replace(",", "+").split("+")):
-        matches = {feature for feature in range(count) if name in spellings[feature]}
+        matches = {feature for feature in range(feature_count) if name in aliases[feature]}
         if not matches and name != "1":
             raise unknown("column in random:", name, dict.fromkeys(columns))
         features |= matches

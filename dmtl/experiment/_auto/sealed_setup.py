@@ -1,4 +1,8 @@
-"""Set up ``empirical-bayes`` with sealed=true: the first records, and the seals that ranks announce before round 0."""
+"""Set up ``empirical-bayes`` with sealed=true: the first records, and the seals that ranks announce before round 0.
+
+A record is a signed message that other ranks relay. A seal is the commitment by which they verify the records of a
+rank.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ __all__ = [
 ]
 
 MOST_PARAMETERS = 500_000
-"""A rank holds up to 82 records, each with twice as many numbers."""
+"""The largest model size. A rank stores up to 82 records, each with two numbers per parameter."""
 _MANY_FEATURES = 50
 _VOTERS = 40
 
@@ -55,21 +59,21 @@ def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
     if obstacle := find_obstacle_to_seals(plan):
         raise CompatibilityError(f"'empirical-bayes' has sealed=true, but {obstacle}. Leave out one of the two.")
     task = tasks_of(plan).get(datasets_of(plan).ranks[0])
-    features = count_features(task)
-    rows = 0
-    if features > MOST_FEATURES:
-        rows = max(gather_facts(plan, "training rows", lambda rank: tasks_of(plan).get(rank).training_rows, int))
-    if task.dim > MOST_PARAMETERS or rows > MOST_FEATURES:
+    feature_count = count_features(task)
+    max_rows = 0
+    if feature_count > MOST_FEATURES:
+        max_rows = max(gather_facts(plan, "training rows", lambda rank: tasks_of(plan).get(rank).training_rows, int))
+    if task.dim > MOST_PARAMETERS or max_rows > MOST_FEATURES:
         raise CompatibilityError(
             f"'empirical-bayes' takes up to {MOST_PARAMETERS:,} parameters, and up to {MOST_FEATURES:,} rows of a task "
-            f"with more features than that. Here a task has {task.dim:,} parameters and {rows:,} rows. Give fewer, or "
-            + advise("algorithm", "network-lasso", "use {}.")
+            f"with more features than that. Here a task has {task.dim:,} parameters and {max_rows:,} rows. Give fewer, "
+            f"or " + advise("algorithm", "network-lasso", "use {}.")
         )
     return add_sealed_rounds(plan, method)
 
 
 def add_sealed_rounds(plan: Plan, method: EmpiricalBayes) -> Plan:
-    """Return the plan with a new algorithm that relays sealed records. It is collective."""
+    """Return the plan with a new algorithm that relays sealed records. The call is collective."""
     from dmtl.algorithms._empirical_bayes.sealed import Sealed
 
     task = tasks_of(plan).get(datasets_of(plan).ranks[0])
@@ -78,7 +82,7 @@ def add_sealed_rounds(plan: Plan, method: EmpiricalBayes) -> Plan:
 
 
 def find_obstacle_to_seals(plan: Plan) -> str:
-    """Return a clause that says why the run cannot have sealed records; empty if it can."""
+    """Return a clause that says why the run cannot have sealed records, or an empty string."""
     task = tasks_of(plan).get(datasets_of(plan).ranks[0])
     if not isinstance(task, Likelihood) or task._observations(keeps_sparse=True) is None:
         return "the loss is none of least-squares, logistic, softmax, poisson and negative-binomial"
@@ -86,9 +90,9 @@ def find_obstacle_to_seals(plan: Plan) -> str:
 
 
 def has_sparse_models(plan: Plan) -> bool:
-    """Return whether half of the ranks have fewer rows than features, and clearly prefer a few of these to a ridge.
+    """Return whether at least half of the ranks have fewer rows than features and clearly prefer a sparse model.
 
-    It is collective. In a large network only some ranks are asked.
+    The alternative is a ridge model. The call is collective. In a large network only a sample of the ranks votes.
     """
     if count_features(tasks_of(plan).get(datasets_of(plan).ranks[0])) < _MANY_FEATURES or find_obstacle_to_seals(plan):
         return False
@@ -104,7 +108,7 @@ def has_sparse_models(plan: Plan) -> bool:
 
 
 def _make_judge(task: Likelihood) -> Judge:
-    """Return the judge of a task. Only counts need the local model, which takes time."""
+    """Return the object that scores models on a task's rows. The costly local model is fitted only for count data."""
     from dmtl.algorithms._empirical_bayes.judging import Judge
 
     rows = task._observations(keeps_sparse=True)
@@ -112,7 +116,7 @@ def _make_judge(task: Likelihood) -> Judge:
 
 
 def list_obstacles(config: Config) -> dict[str, Any]:
-    """Return clauses that say why a run cannot have seals, each with a true value if it applies."""
+    """Map each reason why settings can rule out sealed records to a value that is true if the reason applies."""
     return {
         "sealed records cannot be compressed": config.compressor,
         "ranks that join at any time can announce no seal": "@any" in config.join,
@@ -123,7 +127,7 @@ def list_obstacles(config: Config) -> dict[str, Any]:
 
 
 def make_author(rank: int, task: Likelihood) -> Author:
-    """Return the secrets of a rank, which follow from its rows and from the secret of its site."""
+    """Return the signing identity of a rank, which is derived from its rows and from the secret of its site."""
     rows = task._observations(keeps_sparse=True)
     assert rows is not None
     secret = (np.append(entries(rows.x), rows.y).round(SECRET_DECIMALS) + 0.0).tobytes()
@@ -131,7 +135,7 @@ def make_author(rank: int, task: Likelihood) -> Author:
 
 
 def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
-    """Write the first records of the ranks of this process, and learn the seals of all."""
+    """Write the first records of the ranks of this process, and gather the seals of all ranks."""
     algorithm = cast("Sealed", plan.algorithm)
     tasks = {rank: cast(Likelihood, tasks_of(plan).get(rank)) for rank in datasets_of(plan).ranks}
     contents: dict[int, tuple[Vec, Vec]] = {}
@@ -140,13 +144,21 @@ def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
         if judge.rows.is_informative and datasets_of(plan).may_disclose(rank):
             algorithm.authors[rank] = make_author(rank, task)
             contents[rank] = judge.compute_first_record()
-    attacks = {rank: one.attack for rank, one in plan.byzantine.items() if isinstance(one.attack, Forge)}
+    attacks = {rank: faults.attack for rank, faults in plan.byzantine.items() if isinstance(faults.attack, Forge)}
     if attacks:
-        own = {rank: [part.tobytes() for part in content] for rank, content in contents.items() if rank in attacks}
-        shown = gather_facts(plan, "record of a simulated attacker", lambda rank: own.get(rank, []), list[bytes])
-        records = {rank: [np.frombuffer(part) for part in parts] for rank, parts in enumerate(shown) if parts}
-        forged = forge_first_records(records, {rank: attack.aim for rank, attack in attacks.items()}, plan.config.seed)
-        contents |= {rank: forged[rank] for rank in contents.keys() & forged.keys()}
+        local_payloads = {
+            rank: [part.tobytes() for part in content] for rank, content in contents.items() if rank in attacks
+        }
+        attacker_payloads = gather_facts(
+            plan, "record of a simulated attacker", lambda rank: local_payloads.get(rank, []), list[bytes]
+        )
+        records = {
+            rank: [np.frombuffer(part) for part in parts] for rank, parts in enumerate(attacker_payloads) if parts
+        }
+        forged_records = forge_first_records(
+            records, {rank: attack.aim for rank, attack in attacks.items()}, plan.config.seed
+        )
+        contents |= {rank: forged_records[rank] for rank in contents.keys() & forged_records.keys()}
     for rank, content in contents.items():
         algorithm.first_records[rank] = algorithm.issue(rank, 0, tasks[rank], *content)
 

@@ -3,10 +3,11 @@
 A median of each parameter discards what only a few ranks have learnt, such as a rare class. A clipped average keeps it.
 Clipping alone would let a distant message pull as hard as an honest one, so the gate first removes such messages.
 
-A large budget costs honest ranks little, because their models are about equally far from each other. With a small one,
-attackers inside the gate set the clipping radius, and can make the models diverge. But the gate turns a rejected
-message into a distance of 0, and 'cs-plus' stops mixing unless twice its budget remain. Its budget is therefore a third
-of the neighbours. The radius of 'self-centred-clipping' shrinks gradually instead, which suits few or missing messages.
+The budget is the number of Byzantine neighbours that a screen withstands. A large budget costs honest ranks little,
+because their models are about equally far from each other. With a small budget, attackers inside the gate set the
+clipping radius, and can make the models diverge. But the gate turns a rejected message into a distance of 0, and
+'cs-plus' stops mixing unless twice as many messages as its budget remain. Its budget is therefore a third of the
+neighbours. The radius of 'self-centred-clipping' shrinks gradually instead, which suits few or missing messages.
 
 None of these screens bounds an attack over a whole run. ``benchmarks/robustness/neural_screens.py`` measures them.
 """
@@ -35,40 +36,45 @@ _UNSUITED_METHODS = ("ifca", "mgda")
 _SAMPLED_ROUNDS = 21
 
 
-def choose_neural_screen(config: Config, method: Method, situation: Situation) -> list[Spec]:
+def choose_neural_screen(config: Config, method: Method, facts: Situation) -> list[Spec]:
     """Return the parts of the screen that replace ``auto``, or an empty list if the general rules apply."""
-    if not (situation.rules.clips_neural_networks and _is_neural(config, situation)):
+    if not (facts.rules.clips_neural_networks and _is_neural(config, facts)):
         return []
-    network = situation.network._replace(byzantine={})
-    if config.algorithm["name"] in _UNSUITED_METHODS or not _averages_models(method, situation, network):
+    network = facts.network._replace(byzantine={})
+    if config.algorithm["name"] in _UNSUITED_METHODS or not _averages_models(method, facts, network):
         return []
-    named = {spec["name"] for spec in config.screen[:-1]}
-    parts = [spec for spec in _choose_for_graph(network) if spec["name"] not in named]
+    pre_screen_names = {spec["name"] for spec in config.screen[:-1]}
+    parts = [spec for spec in _choose_for_graph(network) if spec["name"] not in pre_screen_names]
     return parts if parts and suits_network(parts[-1], config, method, network) else []
 
 
-def _is_neural(config: Config, situation: Situation) -> bool:
-    if situation.tasks:
-        return all(isinstance(task, NetworkTask) or len(task.layers) > 1 for task in situation.tasks)
+def _is_neural(config: Config, facts: Situation) -> bool:
+    if facts.tasks:
+        return all(isinstance(task, NetworkTask) or len(task.layers) > 1 for task in facts.tasks)
     return (config.task or {}).get("name") in (*NETWORK_LOSSES, _OWN_LOOP)
 
 
-def _averages_models(method: Method, situation: Situation, network: Network) -> bool:
+def _averages_models(method: Method, facts: Situation, network: Network) -> bool:
     """Return whether a method is defended by a screened average of its neighbours' models."""
-    info = situation.rules.describe_graph(network)
+    info = facts.rules.describe_graph(network)
     if not takes_screen(method, info):
         return False
-    bound = bind_screened(method, info)
-    if Needs.EDGEWISE in bound.needs or bound.exposure() or sends_unknown_vectors(bound, network.topology):
+    bound_method = bind_screened(method, info)
+    if (
+        Needs.EDGEWISE in bound_method.needs
+        or bound_method.exposure()
+        or sends_unknown_vectors(bound_method, network.topology)
+    ):
         return False
-    return find_payload(bound, network.topology) is not Payload.OTHER
+    return find_payload(bound_method, network.topology) is not Payload.OTHER
 
 
 def _choose_for_graph(network: Network) -> list[Spec]:
+    """Return the parts of the screen that suit the degrees of the graph, or an empty list if none do."""
     degrees = _count_usual_neighbours(network)
     if min(degrees) < 2:  # Each screen below would leave a rank with a single neighbour to learn alone.
         return []
-    if min(degrees) == 2:  # Beside an attacker, a clipping rank would stop listening and yet pull its other neighbour.
+    if min(degrees) == 2:  # Next to an attacker, a clipping rank would stop mixing but still pull its honest neighbour.
         return [{"name": "geometric-median"}]
     has_all_messages = not (network.changing or network.conditions.incomplete)
     if has_all_messages and (weighted_degree := _find_least_weighted_degree(network)) >= 5:
@@ -85,13 +91,18 @@ def _choose_for_graph(network: Network) -> list[Spec]:
 def _count_usual_neighbours(network: Network) -> list[int]:
     """Return each rank's degree, which on a time-varying graph is the median over the first rounds."""
     ranks = range(network.topology.size)
-    if not (changing := network.changing):
+    if not (changing_graph := network.changing):
         return [len(network.topology.sources(rank)) for rank in ranks]
-    draws = [[changing.row(rank, round).receives.sum() for rank in ranks] for round in range(_SAMPLED_ROUNDS)]
-    return [int(degree) for degree in np.median(draws, axis=0)]
+    degrees_by_round = [
+        [changing_graph.row(rank, round).receives.sum() for rank in ranks] for round in range(_SAMPLED_ROUNDS)
+    ]
+    return [int(degree) for degree in np.median(degrees_by_round, axis=0)]
 
 
 def _find_least_weighted_degree(network: Network) -> int:
-    """Return the least total weight of a rank's neighbours in units of its heaviest one, as 'cs-plus' counts them."""
-    rows = (network.topology.mixing.row(rank)[1:] for rank in range(network.topology.size))
-    return min(int(weights.sum() / (weights.max() or 1.0) + 1e-9) for weights in rows)
+    """Return the smallest weighted degree of any rank, as 'cs-plus' defines it.
+
+    A rank's weighted degree is the total weight of its neighbours, divided by the largest of these weights.
+    """
+    neighbour_weights = (network.topology.mixing.row(rank)[1:] for rank in range(network.topology.size))
+    return min(int(weights.sum() / (weights.max() or 1.0) + 1e-9) for weights in neighbour_weights)

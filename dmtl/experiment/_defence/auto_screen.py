@@ -1,11 +1,11 @@
-"""The candidates of ``--screen auto``, among which ``choice`` takes the first that has a guarantee.
+"""The candidate screens of ``--screen auto``. The module ``choice`` takes the first one that has a guarantee.
 
-A method with a screened form takes that form. One that then asks no screen gets none, and keeps all its rows. A run
-stores the choice and not ``auto``.
+A method that has a screened form, which is a variant with a built-in defence, takes that form. If the method then does
+not use a screen, it gets none and holds out no rows. A run stores the chosen screen and not ``auto``.
 
-A real network does not know its attackers, so the choice does not depend on those that a benchmark injects. It takes a
-screen that needs no count, or one whose budget is a fifth of the neighbours. ``_neural_screen`` chooses for neural
-networks.
+A real network does not know its attackers, so the choice does not depend on the attackers that a benchmark injects. The
+chosen screen either needs no count of attackers, or has a budget (the number of attackers that it withstands) of a
+fifth of the neighbours. ``_neural_screen`` chooses for neural networks.
 """
 
 from __future__ import annotations
@@ -48,13 +48,13 @@ _BUDGETED = ("cs-plus", "gts", "trimmed-mean")
 _EQUAL_PARTITIONS = ("iid", "quantity-skew")
 _LOSSES_OF_NUMBERS = ("least-squares", "poisson", "negative-binomial")
 _LOOSE_TIE = 0.01
-"""The tie for 'laplacian'. The default would keep it from learning along directions in which the rows vary little."""
+"""The setting ``tie`` of 'anchored-median' under 'laplacian'. The default would block directions of low variance."""
 ASSUMED_SHARE = 0.2
 """The share of a rank's neighbours that a budget is set to withstand."""
 
 
 class Judging(Enum):
-    """How well the ranks can judge messages on held-out rows."""
+    """How well the ranks can validate their neighbours' models on held-out rows. ``SOUND`` means without difficulty."""
 
     SOUND = auto()
     COSTLY = auto()
@@ -63,7 +63,7 @@ class Judging(Enum):
 
 
 def is_auto(config: Config) -> bool:
-    """Return whether the screen is still to be chosen."""
+    """Return whether the screen is ``auto``, and so is still to be chosen."""
     return config.screen[-1] == {"name": "auto"}
 
 
@@ -75,9 +75,9 @@ class DefenceRules:
     is_blind = True
     """Whether ``auto`` chooses without regard to the attackers."""
     yielding_options: tuple[str, ...] = ("tune", "stop", "compressor", "transport")
-    """The settings that give way to a defence which excludes them."""
+    """The settings that are dropped or replaced if they conflict with the defence."""
     protects_all_methods = True
-    """Whether ``auto`` gives the last step to every method that has no other defence."""
+    """Whether ``auto`` adds the final personalisation step to every method that has no other defence."""
     checks_payload = True
     """Whether ``auto`` avoids screens with an anchor where the messages are not models."""
     honours_held_out = True
@@ -87,7 +87,7 @@ class DefenceRules:
     fixes_tuned_length = True
     """Whether a run with ``auto`` and ``--tune`` has a fixed length, as one without ``--tune`` has."""
     clips_neural_networks = True
-    """Whether ``auto`` has a choice of its own for neural networks."""
+    """Whether ``auto`` has a separate rule for neural networks."""
 
     def have_different_tasks(self, config: Config, has_natural_tasks: bool) -> bool:
         """Return whether the ranks are best served by different models. ``config`` has its partition filled in."""
@@ -96,7 +96,8 @@ class DefenceRules:
     def prefers_personalising(self, config: Config, tasks_differ: bool) -> bool:
         """Return whether ``auto`` personalises, if the run allows it.
 
-        Equal tasks of numbers do so too: gradient steps from zero stall on correlated features, and local fits do not.
+        Identically distributed regression tasks are personalised too, because gradient steps from zero stall on
+        correlated features, whereas local fits do not.
         """
         return tasks_differ or (not _differ_in_rows(config) and (config.task or {}).get("name") in _LOSSES_OF_NUMBERS)
 
@@ -111,10 +112,10 @@ class DefenceRules:
             return [{"name": "average"}]
         screen = self.choose_outright(config)
         if self.checks_payload:  # An anchor would add the first gradient to every later one.
-            bound = bind_screened(method, info)
-            if config.personalise and find_payload(bound, network.topology) is not Payload.MODELS:
+            bound_method = bind_screened(method, info)
+            if config.personalise and find_payload(bound_method, network.topology) is not Payload.MODELS:
                 return [{"name": "median"}]
-            if not screen and sends_unknown_vectors(bound, network.topology):
+            if not screen and sends_unknown_vectors(bound_method, network.topology):
                 return [{"name": "median"}]
         if screen:
             return [screen]
@@ -125,12 +126,12 @@ class DefenceRules:
             )
             if judging is not Judging.IMPOSSIBLE or name != JUDGING_SCREEN
         ]
-        # The median runs on any graph, and withstands as many attackers as any screen that counts them.
+        # The median runs on any graph, and withstands as many attackers as any screen with a budget.
         return [spec for spec in candidates if suits_network(spec, config, method, network)] or [{"name": "median"}]
 
     def choose_outright(self, config: Config) -> Spec | None:
-        """Return the screen of a run for which no others need to be tried, or None."""
-        if config.personalise and has_learnt_strength(config):  # Its steps shrink, so a tie would come to prevail.
+        """Return the screen that the settings determine by themselves, or None if candidates must be tried."""
+        if config.personalise and has_learnt_strength(config):  # Its steps shrink, so a tie would soon dominate them.
             return {"name": "anchored-median", "tie": 0.0}
         if config.personalise:
             is_loose = self.solves_locally and config.algorithm["name"] == "laplacian"
@@ -145,17 +146,18 @@ class DefenceRules:
         return max(ceil(ASSUMED_SHARE * min(degrees)), 1)
 
     def substitute(self, name: str) -> str:
-        """Return the screen that is tried in place of a ranked one. The median needs no count of the attackers."""
+        """Return the name of the screen that is tried in place of ``name``. The median needs no count of attackers."""
         return "median" if name == "trimmed-mean" else name
 
     def describe_graph(self, network: Network) -> GraphInfo:
-        """Return what methods may know of the graph."""
-        is_attacked = self.follows_method and any(one.attack for one in network.byzantine.values())
+        """Return the global properties of the graph that methods may use."""
+        is_attacked = self.follows_method and any(faults.attack for faults in network.byzantine.values())
         is_incomplete = network.changing is not None or network.conditions.incomplete
         return GraphInfo(network.topology, is_incomplete, network.config.dtype, is_attacked)
 
 
 def _differ_in_rows(config: Config, has_natural_tasks: bool = True) -> bool:
+    """Return whether the partition or a covariate shift gives the ranks differently distributed rows."""
     partition = (config.partition or {}).get("name")
     is_skewed = has_natural_tasks if partition == "natural" else partition not in _EQUAL_PARTITIONS
     return is_skewed or config.shift is not None
@@ -167,19 +169,19 @@ def asks_screen(method: Method, info: GraphInfo) -> bool:
 
 
 def takes_screen(method: Method, info: GraphInfo) -> bool:
-    """Return whether ``auto`` gives a screen to a method, which it does not if that has a defence of its own."""
-    defends_itself = method.self_contained or method._preferred_screen == "average"
-    return not defends_itself and asks_screen(method, info)
+    """Return whether ``auto`` gives a screen to a method: the method must use one and have no defence of its own."""
+    has_own_defence = method.self_contained or method._preferred_screen == "average"
+    return not has_own_defence and asks_screen(method, info)
 
 
 def _rank_screens(config: Config, method: Method, network: Network, tasks_differ: bool, judging: Judging) -> list[str]:
     """Return the names of the screens that suit a method, the best first."""
-    bounds_itself = Needs.EDGEWISE in method.needs
-    if config.personalise:  # The last step judges the neighbours on all rows, so no screen may hold some out.
-        return ["cs-plus", "self-centred-clipping"] if bounds_itself else ["trimmed-mean", "median"]
-    if bounds_itself:  # It only asks for trust, so it would pay for held-out rows and have nothing of an anchor.
+    is_edgewise = Needs.EDGEWISE in method.needs
+    if config.personalise:  # Personalisation scores the neighbours on all rows, so no screen may hold out rows.
+        return ["cs-plus", "self-centred-clipping"] if is_edgewise else ["trimmed-mean", "median"]
+    if is_edgewise:  # It uses only trust weights, so it would lose held-out rows and gain nothing from an anchor.
         names = [(method._preferred_screen or "gts") if tasks_differ else "cs-plus", "gts", JUDGING_SCREEN, "median"]
-    elif network.changing:  # A round may bring too few messages to outvote any, and this screen judges each by itself.
+    elif network.changing:  # A round may have too few messages for a majority, so each is validated by itself.
         names = [JUDGING_SCREEN, "trimmed-mean", "median"]
     elif tasks_differ:
         names = [method._preferred_screen or JUDGING_SCREEN, "trimmed-mean", "median", JUDGING_SCREEN]
@@ -188,15 +190,15 @@ def _rank_screens(config: Config, method: Method, network: Network, tasks_differ
     if tasks_differ and judging is not Judging.SOUND and method._screen_for_few_rows:
         names.insert(0, method._screen_for_few_rows)
     if tasks_differ and names[0] == "cs-plus" and method._force_limit:
-        names.insert(1, "self-centred-clipping")  # It needs only two neighbours, and the method bounds the rest.
+        names.insert(1, "self-centred-clipping")  # It needs only two neighbours, and the method limits their force.
     return names
 
 
 def suits_network(spec: Spec, config: Config, method: Method, network: Network) -> bool:
-    """Return whether every rank has enough neighbours for a screen that follows the user's pre-screens."""
+    """Return whether every rank has enough neighbours for the screen ``spec``, placed after the user's pre-screens."""
     try:
         screen = make_screen([*with_budget([*config.screen[:-1], {"name": "average"}])[:-1], spec])
-    except CompatibilityError:  # A pre-screen does not go with it.
+    except CompatibilityError:  # A pre-screen is incompatible with this screen.
         return False
     if network.changing and check_changing(screen, network.changing, network.byzantine, config):
         return False
@@ -206,17 +208,23 @@ def suits_network(spec: Spec, config: Config, method: Method, network: Network) 
 def assess_judging(algorithm: Algorithm[Any], screen: Screen, tasks: RankTasks, byzantine: Collection[int]) -> Judging:
     """Return how well the screen can judge the method's messages on the honest ranks' rows. The call is collective."""
 
-    def assess_on(rank: int) -> list[Vec]:
+    def assess_rank(rank: int) -> list[Vec]:
         task = tasks.get(rank)
         try:
             check_screen(algorithm, screen, task, rank, tasks.config)
         except CompatibilityError:
             return [np.ones(2)]
-        objects = any(object_to_data(algorithm, screen, task, rank, tasks.config))
-        lacks_rows = isinstance(task, Likelihood) and task.training_rows < task.dim // max(task.intercepts, 1)
-        return [np.array([objects, lacks_rows], np.float64)]
+        has_objection = any(object_to_data(algorithm, screen, task, rank, tasks.config))
+        has_too_few_rows = isinstance(task, Likelihood) and task.training_rows < task.dim // max(task.intercepts, 1)
+        return [np.array([has_objection, has_too_few_rows], np.float64)]
 
-    answers = [answer for rank, (answer,) in enumerate(tasks.allgather("screen", assess_on)) if rank not in byzantine]
-    if any(objects for objects, _ in answers):
+    honest_flags = [
+        flags for rank, (flags,) in enumerate(tasks.allgather("screen", assess_rank)) if rank not in byzantine
+    ]
+    if any(has_objection for has_objection, _ in honest_flags):
         return Judging.IMPOSSIBLE
-    return Judging.COSTLY if 2 * sum(bool(lacks_rows) for _, lacks_rows in answers) > len(answers) else Judging.SOUND
+    return (
+        Judging.COSTLY
+        if 2 * sum(bool(has_too_few_rows) for _, has_too_few_rows in honest_flags) > len(honest_flags)
+        else Judging.SOUND
+    )

@@ -1,4 +1,4 @@
-"""Which ranks are attacked, and whether a run starts at the local models and ends with the last step."""
+"""Facts that decide a run's guarantee: the attacked ranks, a start at the local models, and final personalisation."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ __all__ = ["ends_personalised", "exposed", "has_learnt_strength", "starts_alone"
 
 
 def ends_personalised(config: Config) -> bool:
-    """Return whether a run is sure to reach the last step of --personalise, which makes other bounds unnecessary."""
+    """Return whether a run is sure to reach the final step of ``--personalise``, which makes other bounds needless."""
     return bool(config.personalise) and not config.seconds
 
 
 def starts_alone(config: Config, screen: Screen) -> bool:
-    """Return whether every rank starts at its model of learning alone.
+    """Return whether every rank starts at the model that it learns from its own rows alone.
 
-    That model has seen all rows, so it would spoil the folds of ``--tune``.
+    This model has seen all of the rank's rows, so it would invalidate the cross-validation of ``--tune``.
     """
     is_wanted = screen._starts_alone or has_learnt_strength(config)
     return bool(config.personalise) and is_wanted and not (config.tune or config.start_from)
@@ -31,7 +31,7 @@ def has_learnt_strength(config: Config) -> bool:
 
 
 def exposed(topology: Topology, byzantine: Collection[int]) -> dict[int, int]:
-    """Count the Byzantine neighbours of each honest rank that has some."""
-    honest = (rank for rank in range(topology.size) if byzantine and rank not in byzantine)
-    counts = {rank: sum(source in byzantine for source in topology.sources(rank)) for rank in honest}
+    """Return the number of Byzantine neighbours of each honest rank that has at least one."""
+    honest_ranks = (rank for rank in range(topology.size) if byzantine and rank not in byzantine)
+    counts = {rank: sum(source in byzantine for source in topology.sources(rank)) for rank in honest_ranks}
     return {rank: count for rank, count in counts.items() if count}

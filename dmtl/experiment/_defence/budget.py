@@ -1,12 +1,13 @@
-"""The budget of a screen, ``b`` or ``f``, where the user has left it open.
+"""Choose the budget of a screen, ``b`` or ``f``, if the user has not set it.
 
-A screen of the user's has a budget too, if one of its integer settings has such a name.
+The budget is the number of Byzantine neighbours that the screen withstands. A user-defined screen has one too, if one
+of its integer settings has such a name.
 
 The budget becomes the largest number of Byzantine neighbours of an honest rank, and at least 1. It is lower if the
 screen could not work with that budget on some rank's neighbours; the run is then beyond the screen's guarantee.
 
-Most screens declare the default 1. That stays wherever it is accepted as it is: if it suffices, under ``--force``, and
-with a method that bounds each edge by itself or asks no screen. A study sets the budget in these cases too.
+Most screens declare the default 1. This default is kept if it suffices, under ``--force``, and with a method that
+bounds each edge by itself or does not use a screen. A study sets the budget in these cases too.
 """
 
 from __future__ import annotations
@@ -35,25 +36,28 @@ __all__ = [
 
 
 def list_open_budgets(chain: list[Spec]) -> list[str]:
-    """Return for each part of a screen the name of its budget if that is not given, and otherwise an empty string."""
-    letters = []
+    """Return for each part of a screen the name of its unset budget, or "" if the budget is set or does not exist."""
+    budget_names = []
     for position, spec in enumerate(chain, 1):
         kind = "screen" if position == len(chain) else "pre-screen"
-        types = {} if isinstance(spec, Given) or spec["name"] == "auto" else list_settings(kind, spec["name"])
-        given = {*spec, *([*types][:1] if "" in spec else ())}
-        counts = [letter for letter in BUDGETS if types.get(letter) in (int, int | None)]
-        letters.append(counts[0] if counts and given.isdisjoint(BUDGETS) else "")
-    return letters
+        setting_types = {} if isinstance(spec, Given) or spec["name"] == "auto" else list_settings(kind, spec["name"])
+        stated_keys = {*spec, *([*setting_types][:1] if "" in spec else ())}
+        integer_budgets = [name for name in BUDGETS if setting_types.get(name) in (int, int | None)]
+        budget_names.append(integer_budgets[0] if integer_budgets and stated_keys.isdisjoint(BUDGETS) else "")
+    return budget_names
 
 
 def with_budget(chain: list[Spec], budget: int = 1) -> list[Spec]:
-    """Return a screen with this number for each budget that is open."""
-    letters = list_open_budgets(chain)
-    return [spec | {letter: budget} if letter else spec for spec, letter in zip(chain, letters, strict=True)]
+    """Return the parts of a screen with ``budget`` filled in wherever the budget is unset."""
+    budget_names = list_open_budgets(chain)
+    return [
+        spec | {budget_name: budget} if budget_name else spec
+        for spec, budget_name in zip(chain, budget_names, strict=True)
+    ]
 
 
 def choose_budget(chain: list[Spec], network: Network) -> int:
-    """Return the budget that the Byzantine ranks call for, as far as the graph allows it."""
+    """Return the most Byzantine neighbours of an honest rank, lowered to a budget that the graph allows, or 1."""
     topology = network.topology
     degrees = [len(topology.sources(rank)) for rank in range(topology.size) if rank not in network.byzantine]
     for budget in range(max(exposed(topology, network.byzantine).values(), default=1), 1, -1):
@@ -64,47 +68,54 @@ def choose_budget(chain: list[Spec], network: Network) -> int:
     return 1
 
 
-def decide_budgets(settings: Settings, method: Method, network: Network, info: GraphInfo) -> Settings:
-    """Fill in the open budgets of the screen."""
-    chain = settings.config.screen
-    letters = list_open_budgets(chain)
-    if not any(letters):
-        return settings
+def decide_budgets(log: Settings, method: Method, network: Network, info: GraphInfo) -> Settings:
+    """Fill in the unset budgets of the screen, and record the reason."""
+    chain = log.config.screen
+    budget_names = list_open_budgets(chain)
+    if not any(budget_names):
+        return log
 
-    def spell(specs: list[Spec]) -> str:
-        parts = zip(specs, letters, strict=True)
-        return " and ".join(f"{spec['name']}:{letter}={spec.get(letter)}" for spec, letter in parts if letter)
+    def format_budgets(specs: list[Spec]) -> str:
+        parts = zip(specs, budget_names, strict=True)
+        return " and ".join(
+            f"{spec['name']}:{budget_name}={spec.get(budget_name)}" for spec, budget_name in parts if budget_name
+        )
 
-    attackers = exposed(network.topology, network.byzantine)
-    most = max(attackers.values(), default=0)
-    threat = f"an honest rank has up to {most} Byzantine neighbour{'s' * (most != 1)}"
+    attacker_counts = exposed(network.topology, network.byzantine)
+    max_attackers = max(attacker_counts.values(), default=0)
+    threat = f"an honest rank has up to {max_attackers} Byzantine neighbour{'s' * (max_attackers != 1)}"
     is_auto = chain[-1] == {"name": "auto"}
     named_parts = [*chain[:-1], {"name": "average"}] if is_auto else chain
     with suppress(ConfigError):  # The budget may have no default.
-        default = make_screen(named_parts)
-        suffices = all(default.capacity(len(network.topology.sources(rank))) >= attackers[rank] for rank in attackers)
+        default_screen = make_screen(named_parts)
+        is_sufficient = all(
+            default_screen.capacity(len(network.topology.sources(rank))) >= attacker_counts[rank]
+            for rank in attacker_counts
+        )
         needs = find_screened_needs(method, info)
-        if suffices or is_auto or Needs.UNSCREENED in needs:
-            return settings
-        if settings.config.force or Needs.EDGEWISE in needs:
-            sentence = f"the screen keeps its default, {spell(describe_screen(default))}, although {threat}."
-            return settings.decide("screen.budget", None, sentence, Notice.LOG) if most > 1 else settings
+        if is_sufficient or is_auto or Needs.UNSCREENED in needs:
+            return log
+        if log.config.force or Needs.EDGEWISE in needs:
+            sentence = (
+                f"the screen keeps its default, {format_budgets(describe_screen(default_screen))}, although {threat}."
+            )
+            return log.decide("screen.budget", None, sentence, Notice.LOG) if max_attackers > 1 else log
     budget = choose_budget(named_parts, network)
-    reason = threat if most else "that is the smallest budget, and no rank has a Byzantine neighbour"
-    if budget < most:
+    reason = threat if max_attackers else "that is the smallest budget, and no rank has a Byzantine neighbour"
+    if budget < max_attackers:
         reason = f"this graph allows no more, although {threat}"
-    filled = with_budget(chain, budget)
-    sentence = f"the screen is {spell(filled)}, because {reason}."
-    return settings.decide("screen.budget", budget, sentence, Notice.LOG).spell_out(screen=filled)
+    filled_chain = with_budget(chain, budget)
+    sentence = f"the screen is {format_budgets(filled_chain)}, because {reason}."
+    return log.decide("screen.budget", budget, sentence, Notice.LOG).spell_out(screen=filled_chain)
 
 
 def find_screened_needs(method: Method, info: GraphInfo) -> Needs:
-    """Return what a method needs in a run that has a screen."""
+    """Return the requirements of a method in a run that has a screen."""
     return bind_screened(method, info).needs
 
 
 def bind_screened(method: Method, info: GraphInfo) -> Method:
-    """Return a method on its graph, with the defaults that it takes in a run that has a screen."""
+    """Return a method with the defaults that it has under a screen, bound to the graph unless that is directed."""
     if isinstance(method, BoundedForce):
         method = method.defended(True, 0)
     if not info.topology.directed:

@@ -1,4 +1,4 @@
-"""How many ranks are Byzantine and where they sit, written as ``2``, ``20%``, ``20%@hubs`` or ``Birr,Dublin``."""
+"""Parse the number and placement of Byzantine ranks, written as ``2``, ``20%``, ``20%@hubs`` or ``Birr,Dublin``."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ class ByzantineCount(NamedTuple):
     share: float
     placement: str
 
-    def resolve(self, ranks: int) -> int:
-        """Return the number among so many ranks. A share is rounded to the nearest, but never to none."""
-        return max(int(round(self.share * ranks, 9) + 0.5), 1) if self.share else self.number
+    def resolve(self, rank_count: int) -> int:
+        """Return the number of Byzantine ranks. A share is rounded to the nearest integer, but to at least 1."""
+        return max(int(round(self.share * rank_count, 9) + 0.5), 1) if self.share else self.number
 
 
 def is_name(member: int | str) -> bool:
@@ -35,38 +35,42 @@ def is_name(member: int | str) -> bool:
 def find_ranks(members: Sequence[int | str], labels: Sequence[str]) -> list[int]:
     """Return the ranks of a Byzantine group, given the names of all tasks. Raises ConfigError for an unknown name.
 
-    A number is a rank. It may be the name of a task only if no task is named like a rank, so that it has one meaning.
+    A number means a rank. It can mean the task of that name only if no task's name is a valid rank, so it is never
+    ambiguous.
     """
-    by_name = {tidy(label): rank for rank, label in enumerate(labels)}
-    by_number = {int(label): rank for label, rank in by_name.items() if not is_name(label)}
-    if any(0 <= number < len(labels) for number in by_number):
-        by_number = {}
+    rank_by_name = {tidy(label): rank for rank, label in enumerate(labels)}
+    rank_by_number = {int(label): rank for label, rank in rank_by_name.items() if not is_name(label)}
+    if any(0 <= number < len(labels) for number in rank_by_number):
+        rank_by_number = {}
     for name in (member for member in members if isinstance(member, str)):
         if not labels:
             raise ConfigError(
                 f"--byzantine is {name!r}, and the ranks of this run have no names. Give a number of ranks, 2, a "
                 "share, 20%, or a list, 3,7 (one rank: 3,)."
             )
-        if tidy(name) not in by_name:
+        if tidy(name) not in rank_by_name:
             raise ConfigError(
                 f"--byzantine names {name!r}, which is no task here. Give ranks, or some of {list_names(labels)}."
             )
-    return [by_name[tidy(member)] if isinstance(member, str) else by_number.get(member, member) for member in members]
+    return [
+        rank_by_name[tidy(member)] if isinstance(member, str) else rank_by_number.get(member, member)
+        for member in members
+    ]
 
 
-def parse_count(given: int | str) -> ByzantineCount:
-    """Read the ``count`` of a group of Byzantine ranks. Raises ConfigError for a mistake."""
-    if isinstance(given, int):
-        return ByzantineCount(given, 0.0, "random")
-    match = _FORM.fullmatch(given)
+def parse_count(count: int | str) -> ByzantineCount:
+    """Parse the ``count`` of a group of Byzantine ranks. Raises ConfigError if it is malformed."""
+    if isinstance(count, int):
+        return ByzantineCount(count, 0.0, "random")
+    match = _FORM.fullmatch(count)
     if not match or float(match["percent"] or 0) > 100:
         raise ConfigError(
-            f"--byzantine is {given!r}. Give a number of ranks, 2, a share of at most 100%, 20%, or a list, 3,7 "
+            f"--byzantine is {count!r}. Give a number of ranks, 2, a share of at most 100%, 20%, or a list, 3,7 "
             f"(one rank: 3,), which may have the names of tasks."
         )
     placement = "random" if match["place"] is None else match["place"].strip()
     if placement not in _PLACEMENTS:
-        raise ConfigError(f"--byzantine is {given!r}. After the @ write random, hubs or cut, as in 20%@hubs.")
+        raise ConfigError(f"--byzantine is {count!r}. After the @ write random, hubs or cut, as in 20%@hubs.")
     return ByzantineCount(
         int(match["number"] or 0), float(match["share"] or float(match["percent"] or 0) / 100), placement
     )

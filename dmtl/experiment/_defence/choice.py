@@ -1,4 +1,4 @@
-"""The defence of a run: which screen it has, what that guarantees, and why it was chosen."""
+"""Decide the screen of a run, and record its guarantee and the reason for the choice."""
 
 from __future__ import annotations
 
@@ -27,74 +27,77 @@ __all__ = [
 ]
 
 _ANCHOR_STEPS = 10
-"""The gradient steps in a round by which the anchor of 'gate-cap-anchor' follows a method that solves locally."""
+"""The gradient steps per round that the anchor of 'gate-cap-anchor' takes to keep up with a proximal solver."""
 
 
-def decide_screen(
-    settings: Settings, method: Method, situation: Situation, complete_plan: Callable[[Settings], Plan]
-) -> Plan:
+def decide_screen(log: Settings, method: Method, facts: Situation, complete_plan: Callable[[Settings], Plan]) -> Plan:
     """Return the plan with the screen that the user has named, or else with the best candidate of ``auto``.
 
-    What a screen guarantees depends on the decisions that follow it, which ``complete_plan`` makes for each candidate.
+    The guarantee of a screen depends on the later decisions, which ``complete_plan`` makes for each candidate.
     The call is collective.
     """
-    if not is_auto(settings.request):
-        plan = complete_plan(settings)
-        guarantee = assess_guarantee(plan) if plan.byzantine or has_auto_screen(settings.request) else Guarantee()
+    if not is_auto(log.request):
+        plan = complete_plan(log)
+        guarantee = assess_guarantee(plan) if plan.byzantine or has_auto_screen(log.request) else Guarantee()
         return _add_guarantee(plan, guarantee, _advise_on_network(plan) or "--screen auto looks for one that holds.")
-    if parts := choose_neural_screen(settings.config, method, situation):
-        plan = complete_plan(settings.spell_out(screen=[*settings.config.screen[:-1], *parts]))
+    if parts := choose_neural_screen(log.config, method, facts):
+        plan = complete_plan(log.spell_out(screen=[*log.config.screen[:-1], *parts]))
         guarantee = assess_guarantee(plan)
         advice = _advise_on_network(plan) or "For a neural network, --screen auto chooses by measured errors."
     else:
-        judging = Judging.SOUND if situation.can_hold_out else Judging.IMPOSSIBLE
-        screen, plan, guarantee = _try_candidates(settings, method, situation, judging, complete_plan)
+        judging = Judging.SOUND if facts.can_hold_out else Judging.IMPOSSIBLE
+        screen, plan, guarantee = _try_candidates(log, method, facts, judging, complete_plan)
         parts = [screen]
         advice = _advise_on_network(plan) or "No other screen has a bound here."
     if parts[-1]["name"] == "average":
-        settings = settings_of(plan).decide("screen", plan.config.screen, "the method does not use a screen.")
+        log = settings_of(plan).decide("screen", plan.config.screen, "the method does not use a screen.")
     else:
-        settings = settings_of(plan).decide("screen", plan.config.screen, _explain(parts, guarantee), Notice.NOTE)
-    return _add_guarantee(with_settings(plan, settings), guarantee, advice)
+        log = settings_of(plan).decide("screen", plan.config.screen, _explain(parts, guarantee), Notice.NOTE)
+    return _add_guarantee(with_settings(plan, log), guarantee, advice)
 
 
 def _try_candidates(
-    settings: Settings,
+    log: Settings,
     method: Method,
-    situation: Situation,
+    facts: Situation,
     judging: Judging,
     complete_plan: Callable[[Settings], Plan],
 ) -> tuple[Spec, Plan, Guarantee]:
-    """Return the first candidate that bounds an attack over the run, or else the first one that can run."""
-    config = settings.config
-    rules = situation.rules
-    unbounded = []
-    refusals = []
-    for candidate in rules.list_candidates(config, method, situation.network, situation.tasks_differ, judging):
+    """Return the spec, plan and guarantee of the first candidate screen that bounds an attack over the whole run.
+
+    If no candidate does, the first one that can run is returned. If none can run, the first error is raised.
+    """
+    config = log.config
+    rules = facts.rules
+    unbounded_outcomes = []
+    errors = []
+    for candidate in rules.list_candidates(config, method, facts.network, facts.tasks_differ, judging):
         try:
-            plan = complete_plan(settings.spell_out(screen=[*config.screen[:-1], candidate]))
-        except CompatibilityError as refusal:
-            refusals.append(refusal)
+            plan = complete_plan(log.spell_out(screen=[*config.screen[:-1], candidate]))
+        except CompatibilityError as error:
+            errors.append(error)
             continue
         # Whether a screen can judge models is known only once the tasks have been built.
         if rules.follows_method and judging is Judging.SOUND and plan.screen.judges:
-            ability = assess_judging(plan.algorithm, plan.screen, tasks_of(plan), plan.byzantine)
-            if ability is Judging.IMPOSSIBLE or (ability is Judging.COSTLY and method._screen_for_few_rows):
-                return _try_candidates(settings, method, situation, ability, complete_plan)
+            assessed_judging = assess_judging(plan.algorithm, plan.screen, tasks_of(plan), plan.byzantine)
+            if assessed_judging is Judging.IMPOSSIBLE or (
+                assessed_judging is Judging.COSTLY and method._screen_for_few_rows
+            ):
+                return _try_candidates(log, method, facts, assessed_judging, complete_plan)
         screen = candidate
         if candidate["name"] == JUDGING_SCREEN and plan.config.algorithm.get("solver") == "proximal":
             screen = {**candidate, "steps": _ANCHOR_STEPS}
-            plan = complete_plan(settings.spell_out(screen=[*config.screen[:-1], screen]))
+            plan = complete_plan(log.spell_out(screen=[*config.screen[:-1], screen]))
         guarantee = assess_guarantee(plan)
         outcome = (screen, plan, guarantee)
-        if situation.hides_attackers and plan.byzantine:  # The choice is that of the same run without its attackers.
+        if facts.hides_attackers and plan.byzantine:  # The choice is that of the same run without its attackers.
             guarantee = assess_guarantee(vary(plan, byzantine={}))
         if guarantee.bound:
             return outcome
-        unbounded.append(outcome)
-    if not unbounded:
-        raise refusals[0]
-    return unbounded[0]
+        unbounded_outcomes.append(outcome)
+    if not unbounded_outcomes:
+        raise errors[0]
+    return unbounded_outcomes[0]
 
 
 def _add_guarantee(plan: Plan, guarantee: Guarantee, advice: str) -> Plan:
@@ -108,7 +111,10 @@ def _add_guarantee(plan: Plan, guarantee: Guarantee, advice: str) -> Plan:
 
 
 def _advise_on_network(plan: Plan) -> str:
-    """Return the way out for a neural network, or an empty string. That method does not learn a common model."""
+    """Return advice to use ``--algorithm auto`` for a neural network, or an empty string.
+
+    There is no advice with a common test set, because that method does not learn a common model.
+    """
     if (plan.config.task or {}).get("name") not in NETWORK_LOSSES or plan.config.test_set == "common":
         return ""
     return "A steady pull can ruin a screened neural network, and --algorithm auto withstands it."

@@ -1,7 +1,7 @@
-"""How many Byzantine neighbours a screen withstands in every draw of a time-varying graph.
+"""The number of Byzantine neighbours that a screen withstands in every draw of a time-varying graph.
 
 The screen of a round sees only the links that were drawn, and a draw may consist mostly of attackers. Every possible
-draw counts here, and not only those of the run's seed, because a run can be resumed for more rounds.
+draw counts here, and not only the draws that follow from the run's seed, because a run can be resumed for more rounds.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ __all__ = ["find_capacity_in_draws"]
 def find_capacity_in_draws(
     screen: Screen, changing: ChangingGraph | None, neighbours: int, capacity: Callable[[int], int] | None = None
 ) -> int:
-    """Return how many of a rank's ``neighbours`` may be Byzantine, whichever of their links are active.
+    """Return the number of a rank's ``neighbours`` that may be Byzantine, whichever of their links are active.
 
-    ``capacity`` gives that number for a fixed neighbourhood, and is by default the screen's own.
+    ``capacity`` gives this number for a fixed count of neighbours, and defaults to ``screen.capacity``.
     """
     capacity = capacity or screen.capacity
-    tolerated = capacity(neighbours)
+    min_capacity = capacity(neighbours)
     if changing is None or changing._inactive_is_missing:
-        return tolerated
+        return min_capacity
     vacancies = Vacancies(screen)
-    for drawn in changing.piece._list_draw_sizes(neighbours, changing.size):
-        in_draw = capacity(vacancies.count_places(drawn, neighbours))
-        if in_draw < drawn:  # Otherwise all drawn neighbours may be Byzantine.
-            tolerated = min(tolerated, in_draw)
-        if not tolerated:
+    for draw_size in changing.piece._list_draw_sizes(neighbours, changing.size):
+        draw_capacity = capacity(vacancies.count_places(draw_size, neighbours))
+        if draw_capacity < draw_size:  # Otherwise all drawn neighbours may be Byzantine.
+            min_capacity = min(min_capacity, draw_capacity)
+        if not min_capacity:
             break
-    return tolerated
+    return min_capacity

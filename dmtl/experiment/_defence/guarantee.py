@@ -1,22 +1,22 @@
-"""What bounds the influence of Byzantine ranks over a whole run, or why nothing does.
+"""Find the bound on the influence of Byzantine ranks over a whole run, or the reason why there is none.
 
 Theory of operation
 -------------------
-A screen's ``capacity`` is about one round. Most screens bound an attack by the distances between honest vectors, which
-the attack widens, so the error can grow exponentially although the bound holds in every round. A fixed radius is no
-better unless it is tiny, because a steady pull outweighs short steps. A run therefore has a guarantee only in one of
+A screen's ``capacity`` applies to one round only. Most screens bound an attack by the distances between honest vectors,
+which the attack widens, so the error can grow exponentially although the bound holds in every round. A fixed radius is
+no better unless it is tiny, because a steady pull outweighs short steps. A run therefore has a guarantee only in one of
 these cases, and each is a ``Claim`` with its width, its assumptions and its evidence.
 
-* The run personalises: its last step limits an estimate of the move from the model of learning alone.
+* The run personalises: its final step limits the estimated distance from the locally trained model.
 * The method limits the force of each neighbour, and the resulting ball is not vacuous; see ``widths``.
 * The method reads the messages itself, and declares a bound in ``_declare_bound``.
 * The screen is 'gate-cap-anchor': its result stays in a ball around a model that no message can move.
 * The screen keeps each parameter in the *range* of the honest values, and the local steps do not let that range grow.
 
-In the last case an attack can steer every rank to a corner of the range. The ranks' gradient steps turn that corner in
-different ways, which widens the range again. The gradients of linear classifiers are bounded, so a round adds a bounded
-amount. For numbers the growth can be exponential, in directions that the rows hardly determine. The limit ``CONDITION``
-keeps such tasks out. It is measured by ``benchmarks/robustness/guarantees.py``, and is no theorem.
+In the last case an attack can steer every rank to a corner of the range. The ranks' gradient steps move that corner in
+different directions, which widens the range again. The gradients of linear classifiers are bounded, so a round adds a
+bounded amount. For regression the growth can be exponential, in directions that the rows hardly determine. The limit
+``CONDITION`` excludes such tasks. This limit is measured by ``benchmarks/robustness/guarantees.py``, and is not proved.
 
 Missing messages change none of this; see ``core._vacancies``. On a time-varying graph the screen must withstand the
 attackers in every possible draw of the links; see ``draws``.
@@ -57,16 +57,19 @@ PERSONALISED = Claim(
     "any number of ranks may attack; on new rows the change can be larger",
     Evidence.ENFORCED,
 )
-"""The root of the largest stake of ``last_step`` and ``limiting_step``. The error of the scores includes noise."""
+"""The claim of ``last_step`` and ``limiting_step``, which limit the squared move to twice the squared error.
+
+The factor 1.42 is the square root of 2. The error of the scores includes noise.
+"""
 PERSONALISED_BY_GROUPS = PERSONALISED._replace(
     width="personalising limits the estimated change of predictions to the estimated error of learning alone"
 )
-"""The same for ``nearest_step``."""
+"""The claim of ``nearest_step``, which personalises by groups of similar neighbours."""
 _ANY_ATTACKERS = "any number of ranks may attack"
 
 
 class Guarantee(NamedTuple):
-    """One clause: either what bounds an attack over the run, or why nothing does."""
+    """A clause that states either the ``bound`` on an attack over the run, or the ``weakness`` that rules one out."""
 
     bound: str = ""
     weakness: str = ""
@@ -77,7 +80,7 @@ class Guarantee(NamedTuple):
 
 
 def assess_guarantee(plan: Plan) -> Guarantee:
-    """Return the guarantee of a run. Without Byzantine ranks, it is that for one of them beside every rank.
+    """Return the guarantee of a run. Without Byzantine ranks, every rank is assumed to have one Byzantine neighbour.
 
     The call is collective.
     """
@@ -90,40 +93,42 @@ def assess_guarantee(plan: Plan) -> Guarantee:
         return Guarantee((PERSONALISED_BY_GROUPS if is_by_groups else PERSONALISED).describe())
 
     topology = plan.topology
-    attackers = exposed(topology, plan.byzantine)
+    attacker_counts = exposed(topology, plan.byzantine)
     if not plan.byzantine:
-        attackers = {rank: 1 for rank in range(topology.size) if topology.sources(rank)}
+        attacker_counts = {rank: 1 for rank in range(topology.size) if topology.sources(rank)}
     if screens_itself(plan):
-        return _assess_method(plan, attackers)
+        return _assess_method(plan, attacker_counts)
     if plan.screen.linear:
         if Needs.EDGEWISE in plan.algorithm.needs:
             return Guarantee(weakness=f"{name!r} has no screen and states no bound")
         return Guarantee(weakness="the plain average is no defence")
-    for rank, count in attackers.items():
+    for rank, count in attacker_counts.items():
         if count > (capacity := plan.screen.capacity(len(topology.sources(rank)))):
             return Guarantee(
                 weakness=f"the screen withstands {capacity} Byzantine neighbours of rank {rank}, which has {count}"
             )
-    if not attackers:
+    if not attacker_counts:
         return Guarantee(UNHEARD.describe())
     if sends_unknown_vectors(method, topology):
         weakness = f"the messages of {name!r} are not all models, so what passes the screen can add up"
         return Guarantee(weakness=weakness, holds_per_round=True)
-    by_screen = _assess_anchor(plan, attackers) if plan.screen.anchored else _assess_range(plan, attackers)
-    return by_screen._replace(holds_per_round=True)
+    screen_guarantee = (
+        _assess_anchor(plan, attacker_counts) if plan.screen.anchored else _assess_range(plan, attacker_counts)
+    )
+    return screen_guarantee._replace(holds_per_round=True)
 
 
-def _assess_method(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
-    """Return the guarantee of a method that reads the messages itself, for which a screen can only lower the trust."""
-    name = plan.config.algorithm.get("coupling") or plan.config.algorithm["name"]  # A user's own loop has the first.
+def _assess_method(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
+    """Return the guarantee of a method with a built-in defence, where a screen can only lower the trust weights."""
+    name = plan.config.algorithm.get("coupling") or plan.config.algorithm["name"]  # A user's loop names a coupling.
     if claim := bind_method(plan)._declare_bound():
-        remainder = f"{name!r} rejects only what a rank's own rows refute"
+        residual_defence = f"{name!r} rejects only what a rank's own rows refute"
         if claim.needs_majority and 4 * len(plan.byzantine) > plan.topology.size:
-            return Guarantee(weakness=f"with over a quarter of the ranks Byzantine, {remainder}")
+            return Guarantee(weakness=f"with over a quarter of the ranks Byzantine, {residual_defence}")
         if claim.needs_majority and plan.byzantine and len(find_parts(plan.topology.mixing.links, plan.byzantine)) > 1:
-            return Guarantee(weakness=f"in a part of the cut graph, {remainder}")
+            return Guarantee(weakness=f"in a part of the cut graph, {residual_defence}")
         return Guarantee(claim.describe())
-    if not attackers:
+    if not attacker_counts:
         return Guarantee(UNHEARD.describe())
     if not (limit := plan.method._force_limit):
         return _withhold(f"{name!r} has a defence of its own, but states no bound over a whole run")
@@ -131,40 +136,46 @@ def _assess_method(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
         return _withhold(f"--tune may change the settings on which the bound of {name!r} rests")
     if not limit.force(np.ones(1)):
         return Guarantee(UNHEARD.describe())
-    return _assess_force(plan, limit, attackers)
+    return _assess_force(plan, limit, attacker_counts)
 
 
 def _withhold(weakness: str) -> Guarantee:
+    """Return a guarantee that has no bound, and warns of the ``weakness``."""
     return Guarantee(weakness=weakness, warning=mark(Kind.UNBOUNDED, f"{BEYOND}{weakness}."))
 
 
-def _assess_force(plan: Plan, limit: ForceLimit, attackers: Mapping[int, int]) -> Guarantee:
-    """Return the ball in which a limited force leaves the neighbours of Byzantine ranks, unless it is vacuous."""
+def _assess_force(plan: Plan, limit: ForceLimit, attacker_counts: Mapping[int, int]) -> Guarantee:
+    """Return the guarantee of a method that limits each neighbour's force: a ball around the locally trained model.
+
+    If the ball is vacuous for some neighbour of a Byzantine rank, the result has a weakness and a warning instead.
+    """
 
     def find_radius(rank: int, task: Task) -> float:
         force = limit.force(plan.topology.view(rank, 0).couplings)
         curvature = limit.curvature(task)
         return force / curvature if curvature > 0 else inf
 
-    balls = measure_balls(tasks_of(plan), attackers, find_radius, limit.curvature)
-    widest = balls[0]
-    if widest.share < 1:
-        width = f"an attacked model ends within {ceil(100 * widest.share)} % of its length of the locally trained one"
+    balls = measure_balls(tasks_of(plan), attacker_counts, find_radius, limit.curvature)
+    widest_ball = balls[0]
+    if widest_ball.share < 1:
+        width = (
+            f"an attacked model ends within {ceil(100 * widest_ball.share)} % of its length of the locally trained one"
+        )
         return Guarantee(Claim(width, f"{_ANY_ATTACKERS}; assumes that the run converges", Evidence.PROVED).describe())
     remedy = "Use"
-    if widest.share < inf:
+    if widest_ball.share < inf:
         value = getattr(plan.method, limit.setting)
         remedy = (
             f"The method's setting {limit.setting}, now {value:.3g}, limits the pull of each neighbour. "
-            f"A bound needs it below {value / widest.share:.2g}, which also weakens honest neighbours. "
+            f"A bound needs it below {value / widest_ball.share:.2g}, which also weakens honest neighbours. "
             "Lower it, raise the loss's l2, or use"
         )
     name = plan.config.algorithm["name"]
     warning = (
         f"the bound of {name!r} is void on these data for {sum(ball.share >= 1 for ball in balls)} of {len(balls)} "
-        f"neighbours of Byzantine ranks: {_describe_vacuous(widest)}. {remedy} --algorithm auto."
+        f"neighbours of Byzantine ranks: {_describe_vacuous(widest_ball)}. {remedy} --algorithm auto."
     )
-    return Guarantee(weakness=_describe_vacuous(widest), warning=mark(Kind.VOID_BOUND, warning))
+    return Guarantee(weakness=_describe_vacuous(widest_ball), warning=mark(Kind.VOID_BOUND, warning))
 
 
 def _describe_vacuous(ball: Ball) -> str:
@@ -176,8 +187,8 @@ def _describe_vacuous(ball: Ball) -> str:
     )
 
 
-def _assess_anchor(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
-    """Return the ball of an anchored screen, unless it has been given a radius that makes it vacuous."""
+def _assess_anchor(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
+    """Return the guarantee of an anchored screen: a ball around the local model, unless its radius is vacuous."""
     from dmtl.screens.gate_cap_anchor import GateCapAnchor  # Runs with other screens need not load it.
 
     screen = plan.screen.screen if isinstance(plan.screen, Piped) else plan.screen
@@ -190,46 +201,51 @@ def _assess_anchor(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
             "on halves of the rank's rows"
         )
         return Guarantee(Claim(width, _ANY_ATTACKERS, Evidence.PROVED).describe())
-    balls = measure_balls(tasks_of(plan), attackers, lambda rank, task: radius, lambda task: task.strong_convexity)
-    # Without a strongly convex loss the length of the local model is not known before the run.
-    if vacuous := next((ball for ball in balls if 1 <= ball.share < inf), None):
-        return Guarantee(weakness=_describe_vacuous(vacuous))
+    balls = measure_balls(
+        tasks_of(plan), attacker_counts, lambda rank, task: radius, lambda task: task.strong_convexity
+    )
+    # Without a strongly convex loss the norm of the local model is not known before the run.
+    if vacuous_ball := next((ball for ball in balls if 1 <= ball.share < inf), None):
+        return Guarantee(weakness=_describe_vacuous(vacuous_ball))
     width = f"the screen stays within the distance {radius:g} of the locally trained model"
     return Guarantee(Claim(width, _ANY_ATTACKERS, Evidence.PROVED).describe())
 
 
-def _assess_range(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
-    """Return what follows for a run from a screen that withstands the ``attackers`` of each rank in one round."""
+def _assess_range(plan: Plan, attacker_counts: Mapping[int, int]) -> Guarantee:
+    """Return the guarantee over a whole run of a screen that withstands the attackers of each rank in one round."""
     screen = plan.screen
-    degrees = {rank: len(plan.topology.sources(rank)) for rank in attackers}
-    for rank, count in attackers.items():
+    degrees = {rank: len(plan.topology.sources(rank)) for rank in attacker_counts}
+    for rank, count in attacker_counts.items():
         if count > find_capacity_in_draws(screen, plan.changing, degrees[rank]):
             return Guarantee(weakness=f"in a draw of the links, Byzantine ranks can outvote the screen of rank {rank}")
     capacities = {
         rank: find_capacity_in_draws(screen, plan.changing, degree, screen._range_capacity)
         for rank, degree in degrees.items()
     }
-    if any(count > capacities[rank] for rank, count in attackers.items()):
+    if any(count > capacities[rank] for rank, count in attacker_counts.items()):
         return Guarantee(weakness="the screen bounds single rounds, but their effects can add up")
     if bind_method(plan)._amplifies:
         return Guarantee(weakness=f"{plan.config.algorithm['name']!r} can amplify what passes the screen")
     if has_learnt_strength(plan.config):
         return Guarantee(weakness="a learnt strength follows the screened centre in directions that no rows determine")
     resistance = _gather_resistance(plan)
-    for rank in attackers:
+    for rank in attacker_counts:
         if not any(resistance[rank]):
             return Guarantee(weakness=f"the rows of rank {rank} may not resist a slow drift of its model")
 
-    least = min(capacities.values())
-    most = max(capacities.values())
-    limit = f"{least} to {most}" if least < most else most
+    min_capacity = min(capacities.values())
+    max_capacity = max(capacities.values())
+    capacity_text = f"{min_capacity} to {max_capacity}" if min_capacity < max_capacity else max_capacity
     width = "the screen keeps each parameter in the range of the honest values"
-    budget = f"assumes that at most {limit} of a rank's neighbours can attack{', by its degree' * (least < most)}"
+    assumption = (
+        f"assumes that at most {capacity_text} of a rank's neighbours can attack"
+        f"{', by its degree' * (min_capacity < max_capacity)}"
+    )
     if all(has_bounded_gradient for has_bounded_gradient, _ in resistance):
-        claim = Claim(f"{width}, which only the honest ranks' own bounded steps widen", budget, Evidence.PROVED)
+        claim = Claim(f"{width}, which only the honest ranks' own bounded steps widen", assumption, Evidence.PROVED)
     else:
-        conditions = f"{budget}, and that its loss has a condition number of at most {CONDITION:g}"
-        claim = Claim(f"{width}, which does not keep growing", conditions, Evidence.MEASURED)
+        assumptions = f"{assumption}, and that its loss has a condition number of at most {CONDITION:g}"
+        claim = Claim(f"{width}, which does not keep growing", assumptions, Evidence.MEASURED)
     return Guarantee(claim.describe())
 
 
@@ -237,11 +253,11 @@ def _gather_resistance(plan: Plan) -> list[tuple[bool, bool]]:
     """Return for each rank whether its loss has a bounded gradient, and whether its rows determine its model."""
     tasks = tasks_of(plan)
 
-    def assess(rank: int) -> list[Vec]:
+    def assess_rank(rank: int) -> list[Vec]:
         task = tasks.get(rank)
         has_bounded_gradient = isinstance(task, LogisticTask | SoftmaxTask)
         is_determined = isinstance(task, Smooth) and task.smoothness <= CONDITION * task.strong_convexity
         is_determined &= not takes_proximal_steps(plan.method, task)  # The limit was measured for gradient steps.
         return [np.array([has_bounded_gradient, is_determined], np.float64)]
 
-    return [(bool(answer[0] == 1), bool(answer[1] == 1)) for (answer,) in tasks.allgather("resistance", assess)]
+    return [(bool(flags[0] == 1), bool(flags[1] == 1)) for (flags,) in tasks.allgather("resistance", assess_rank)]

@@ -1,9 +1,9 @@
-"""Whether the messages of a method are models.
+"""Find out whether the messages of a method are models.
 
-A gradient is as long as a model, so the shape of a message does not tell. The methods of dmtl declare their payload. A
-user's ``send`` is tried for a few rounds on a small task, starting at its optimum. There a local step leaves a model
-where it is, whereas gradients, differences and dual variables vanish. The trial uses no rows of the run, so all
-processes reach the same answer.
+A gradient is as long as a model, so the shape of a message does not show its kind. The methods of dmtl declare their
+payload. A user's ``send`` is tried for a few rounds on a small task, starting at the optimum of that task. At the
+optimum a local step does not change a model, whereas gradients, differences and dual variables vanish. The trial uses
+no rows of the run, so all processes reach the same answer.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ __all__ = ["find_payload", "observe_payload", "sends_unknown_vectors"]
 _OPTIMUM = np.array([3.0, -5.0, 7.0, 2.0, -4.0, 6.0])
 _ROUNDS = 4
 _TOLERANCE = 0.25
-"""The relative distance of a sent model from the rank's own, which a penalty or noise may cause."""
+"""The tolerated relative distance between a sent model and the rank's model, which a penalty or noise may cause."""
 
 
 def find_payload(method: Method, topology: Topology) -> Payload:
-    """Return what the messages of a method are. The method must be bound to its graph."""
+    """Return the kind of vectors that a method sends. The method must be bound to its graph."""
     if not isinstance(method, Algorithm):
         return Payload.OTHER
     return observe_payload(method, topology) if _is_undeclared(method) else method._payload
@@ -42,6 +42,7 @@ def sends_unknown_vectors(method: Method, topology: Topology) -> bool:
 
 
 def _is_undeclared(method: Method) -> bool:
+    """Return whether a method has a user-defined ``send``, and does not declare the kind of its messages."""
     return (
         isinstance(method, Algorithm)
         and method._payload is not Payload.OTHER
@@ -51,7 +52,7 @@ def _is_undeclared(method: Method) -> bool:
 
 
 def observe_payload(method: Algorithm[Any], topology: Topology) -> Payload:
-    """Return what a method sends at the optimum of a task, among neighbours that send the same."""
+    """Return the kind of vectors that a method sends at the optimum of a trial task, among identical neighbours."""
     features = np.tile(np.eye(len(_OPTIMUM)), (2, 1))
     targets = features @ _OPTIMUM
     task = LeastSquares(l2=0.0, bias=False).build(Dataset(features, targets, features, targets, features, targets))
@@ -59,15 +60,15 @@ def observe_payload(method: Algorithm[Any], topology: Topology) -> Payload:
     try:
         node = Node(topology.view(0), task, method, Average())
         state = node.start(_OPTIMUM.copy())
-        neighbours = len(state.view.sources)
+        neighbour_count = len(state.view.sources)
         for _ in range(_ROUNDS):
             model = state.model.x
             messages = np.reshape(method.send(state.model, state.view), (-1, *node.message_shape))
             distances = np.linalg.norm(messages[..., : len(model)] - model, axis=-1)
             matches.append((distances < _TOLERANCE * np.linalg.norm(model)).all(axis=0))
-            echoes = np.tile(messages[0], (1 + neighbours, 1, 1))
-            state = node.step(state, inbox_of(echoes, np.zeros(neighbours, np.int64)))
-    except Exception:  # The method may need its own kind of task. If it is faulty, the run itself reports that.
+            echoed_messages = np.tile(messages[0], (1 + neighbour_count, 1, 1))
+            state = node.step(state, inbox_of(echoed_messages, np.zeros(neighbour_count, np.int64)))
+    except Exception:  # The method may need its own kind of task. If it is faulty, the real run reports the error.
         return Payload.OTHER
     is_model = np.all(matches[1:], axis=0)  # The message of round 0 may be a placeholder.
     if not is_model[0]:

@@ -36,11 +36,14 @@ def find_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> dict[i
 
 
 def warn_of_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> list[str]:
-    """Return a warning for each reason why an attack tests nothing. Methods without messages are run as references."""
+    """Return a warning for each reason why an attack tests nothing.
+
+    A method without messages is a baseline, and gets none.
+    """
     if not method._sharing.has_messages:
         return []
     remedy = _REMEDIES.get(method._sharing, "an attack on messages")
-    unintended = {rank: faults for rank, faults in byzantine.items() if not isinstance(faults.attack, Silent)}
-    reasons = dict.fromkeys(find_powerless(method, unintended).values())
+    active_attackers = {rank: faults for rank, faults in byzantine.items() if not isinstance(faults.attack, Silent)}
+    reasons = dict.fromkeys(find_powerless(method, active_attackers).values())
     sentences = (f"the attack has no way to act: {reason}. To test the defence, use {remedy}." for reason in reasons)
     return [mark(Kind.POWERLESS, sentence) for sentence in sentences]

@@ -1,4 +1,4 @@
-"""A defence that the user has asked for stays on, and an option that excludes it gives way with a warning."""
+"""Resolve conflicts between a requested defence and other options: the defence stays, and the option is dropped."""
 
 from __future__ import annotations
 
@@ -11,32 +11,35 @@ from dmtl.experiment._planner.decisions import Settings
 __all__ = ["decide_screened_form", "drop_conflicting_options"]
 
 
-def decide_screened_form(settings: Settings, method: Method, rules: DefenceRules) -> tuple[Settings, Method]:
-    """Give the method its screened form under ``--screen auto``, and leave out trials that would run without it."""
-    name = settings.config.algorithm["name"]
-    if is_auto(settings.request) and rules.follows_method and (screened := method._screened_form()):
-        settings = settings.record(list_changes(method, screened, f"--screen auto turns on the defence of {name!r}."))
-        method = screened
-    if settings.config.tune and method._sharing is Sharing.SIGNED_MODELS and "tune" in rules.yielding_options:
+def decide_screened_form(log: Settings, method: Method, rules: DefenceRules) -> tuple[Settings, Method]:
+    """Switch the method to its screened form under ``--screen auto``, and drop ``--tune`` if it conflicts.
+
+    The screened form is the variant with a built-in defence. Trials of ``--tune`` would run without signed records.
+    """
+    name = log.config.algorithm["name"]
+    if is_auto(log.request) and rules.follows_method and (screened_method := method._screened_form()):
+        log = log.record(list_changes(method, screened_method, f"--screen auto turns on the defence of {name!r}."))
+        method = screened_method
+    if log.config.tune and method._sharing is Sharing.SIGNED_MODELS and "tune" in rules.yielding_options:
         reason = (
             f"the screened variant of {name!r} lets each rank's rows choose how much it takes from the others, and "
             "trials would switch its defence off."
         )
-        settings = settings.decide("tune", "", reason)
-    return settings, method
+        log = log.decide("tune", "", reason)
+    return log, method
 
 
-def drop_conflicting_options(settings: Settings, rules: DefenceRules) -> Settings:
-    """Leave out the options with which the screened variant of a penalty cannot relay its records."""
-    config = settings.config
+def drop_conflicting_options(log: Settings, rules: DefenceRules) -> Settings:
+    """Drop or replace the options with which the screened variant of a penalty cannot relay its records."""
+    config = log.config
     variant = f"the screened variant of {config.algorithm['name']!r}"
     if config.stop and "stop" in rules.yielding_options:
-        settings = settings.decide("stop", "", f"{variant} is finished after a fixed number of passes.")
+        log = log.decide("stop", "", f"{variant} is finished after a fixed number of passes.")
     if config.compressor and "compressor" in rules.yielding_options:
-        settings = settings.decide("compressor", None, f"{variant} sends signed records, which must arrive exactly.")
+        log = log.decide("compressor", None, f"{variant} sends signed records, which must arrive exactly.")
     if config.asynchronous and "transport" in rules.yielding_options:
         reason = f"{variant} needs synchronous rounds."
-        settings = settings.decide("transport", "sync" if config.transport == "async" else "simulated", reason)
+        log = log.decide("transport", "sync" if config.transport == "async" else "simulated", reason)
         if config.seconds:
-            settings = settings.decide("seconds", 0.0, "synchronous ranks have no time limit.")
-    return settings
+            log = log.decide("seconds", 0.0, "synchronous ranks have no time limit.")
+    return log

@@ -1,4 +1,4 @@
-"""Which screens really run, among the given ones and the method's own."""
+"""Find the screens that really run, among those in the settings and the one that is built into the method."""
 
 from __future__ import annotations
 
@@ -13,25 +13,31 @@ BUILT_IN = "built-in"
 
 
 def name_defence(plan: Plan) -> str:
-    """Return the screens that really run, joined by +. Without any it is 'average', or 'none' if nothing is mixed."""
+    """Return the names of the screens that really run, joined by +.
+
+    Without a screen the result is 'average', or 'none' if the method mixes no messages.
+    """
     method = bind_method(plan)
-    is_asked = Needs.UNSCREENED not in plan.algorithm.needs
-    has_own = screens_itself(plan) and method._sharing is not Sharing.NOTHING
-    names = [BUILT_IN] if has_own else []
-    if is_asked and not (has_own and plan.screen.linear):
+    uses_screen = Needs.UNSCREENED not in plan.algorithm.needs
+    has_own_defence = screens_itself(plan) and method._sharing is not Sharing.NOTHING
+    names = [BUILT_IN] if has_own_defence else []
+    if uses_screen and not (has_own_defence and plan.screen.linear):
         names += [spec["name"] for spec in plan.config.screen]
     return "+".join(names) or "none"
 
 
 def screens_itself(plan: Plan) -> bool:
-    """Return whether a method reads the messages itself and states no weakness. A user's method may only omit that."""
+    """Return whether a method processes the messages itself and declares no weakness.
+
+    A user-defined method that works edge by edge does not count, because it may only have omitted the declaration.
+    """
     method = bind_method(plan)
     needs = plan.algorithm.needs
-    is_ours = type(method).__module__.startswith("dmtl.")
-    reads_itself = method.self_contained or Needs.UNSCREENED in needs or (is_ours and Needs.EDGEWISE in needs)
-    return reads_itself and not method.exposure()
+    is_built_in = type(method).__module__.startswith("dmtl.")
+    reads_messages = method.self_contained or Needs.UNSCREENED in needs or (is_built_in and Needs.EDGEWISE in needs)
+    return reads_messages and not method.exposure()
 
 
 def bind_method(plan: Plan) -> Method:
-    """Return the method on its graph, where it knows its weaknesses, and without the wrappers that hide them."""
+    """Return the plan's method bound to its graph, so that it can report its weaknesses, which wrappers would hide."""
     return plan.method._bind_to_graph(plan.info)

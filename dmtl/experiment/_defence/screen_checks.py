@@ -45,88 +45,91 @@ BEYOND = "beyond the guarantee: "
 
 
 def object_to_graph(screen: Screen, topology: Topology, byzantine: Collection[int], config: Config) -> Iterator[str]:
-    """Yield the reason why a screen is too slow for some honest rank."""
-    most = screen.most_neighbours()
-    honest = (rank for rank in range(topology.size) if rank not in byzantine)
-    crowded = next((rank for rank in honest if len(topology.sources(rank)) > most), None)
-    if crowded is not None:
+    """Yield a message if some honest rank has so many neighbours that the screen is too slow."""
+    max_neighbours = screen.most_neighbours()
+    honest_ranks = (rank for rank in range(topology.size) if rank not in byzantine)
+    crowded_rank = next((rank for rank in honest_ranks if len(topology.sources(rank)) > max_neighbours), None)
+    if crowded_rank is not None:
         yield (
-            f"{_name_screen(screen)[0]} is too slow with more than {most} neighbours; rank {crowded} has "
-            f"{len(topology.sources(crowded))} in {config.topology['name']}. Lower f, use 'mda' or 'multi-krum', or "
-            f"remove edges."
+            f"{_name_screen(screen)[0]} is too slow with more than {max_neighbours} neighbours; rank {crowded_rank} "
+            f"has {len(topology.sources(crowded_rank))} in {config.topology['name']}. Lower f, use 'mda' or "
+            f"'multi-krum', or remove edges."
         )
 
 
 def describe_shortfalls(
     method: Method, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config
 ) -> Iterator[str]:
-    """Yield why a screen has no bound on a round, for the first rank with too few neighbours or too many attackers."""
-    rule, letter = _name_screen(screen)
-    least = screen.least_neighbours()
-    honest = {rank: topology.sources(rank) for rank in range(topology.size) if rank not in byzantine}
-    short = next((rank for rank, sources in honest.items() if len(sources) < least), None)
-    if short is not None:
+    """Yield a message for the first honest rank that has too few neighbours or too many attackers for the screen."""
+    screen_label, budget_name = _name_screen(screen)
+    min_neighbours = screen.least_neighbours()
+    sources_by_rank = {rank: topology.sources(rank) for rank in range(topology.size) if rank not in byzantine}
+    short_rank = next((rank for rank, sources in sources_by_rank.items() if len(sources) < min_neighbours), None)
+    if short_rank is not None:
         yield (
-            f"{rule} needs {least} neighbours; rank {short} has {len(honest[short])} in {config.topology['name']}. "
-            f"{f'Lower {letter} or add' if letter else 'Add'} edges."
+            f"{screen_label} needs {min_neighbours} neighbours; rank {short_rank} has "
+            f"{len(sources_by_rank[short_rank])} in {config.topology['name']}. "
+            f"{f'Lower {budget_name} or add' if budget_name else 'Add'} edges."
         )
-    if short is not None or screen.linear or Needs.EDGEWISE in method.needs:
+    if short_rank is not None or screen.linear or Needs.EDGEWISE in method.needs:
         return
-    for rank, sources in honest.items():
-        attackers = sum(source in byzantine for source in sources)
-        tolerated = screen.capacity(len(sources))
-        if attackers > tolerated and not _declares_capacity(screen):
+    for rank, sources in sources_by_rank.items():
+        attacker_count = sum(source in byzantine for source in sources)
+        capacity = screen.capacity(len(sources))
+        if attacker_count > capacity and not _declares_capacity(screen):
             yield (
-                f"{rule} does not say how many Byzantine neighbours it withstands, and rank {rank} has {attackers}. "
-                f"Give its class a method capacity(self, neighbours) that returns this number."
+                f"{screen_label} does not say how many Byzantine neighbours it withstands, and rank {rank} has "
+                f"{attacker_count}. Give its class a method capacity(self, neighbours) that returns this number."
             )
             return
-        if attackers > tolerated:
-            is_budget_too_low = letter and describe_screen(screen)[-1][letter] == tolerated
+        if attacker_count > capacity:
+            is_budget_too_low = budget_name and describe_screen(screen)[-1][budget_name] == capacity
             yield (
-                f"{rule} withstands {tolerated} Byzantine of {len(sources)} neighbours, and rank {rank} has "
-                f"{attackers}. {f'Raise {letter} or add' if is_budget_too_low else 'Add'} edges; 'dmtl check' shows "
-                f"all ranks."
+                f"{screen_label} withstands {capacity} Byzantine of {len(sources)} neighbours, and rank {rank} has "
+                f"{attacker_count}. {f'Raise {budget_name} or add' if is_budget_too_low else 'Add'} edges; 'dmtl "
+                f"check' shows all ranks."
             )
             return
 
 
 def _name_screen(screen: Screen) -> tuple[str, str]:
-    """Return the words for a screen with its budget, and the letter of that budget if it has one."""
+    """Return a label for a screen that includes its budget, and the name of the budget, or "" if it has none."""
     spec = describe_screen(screen)[-1]
-    letter = next((key for key in ("b", "f") if key in spec), "")
-    return f"{spec['name']!r} with {letter}={spec[letter]}" if letter else repr(spec["name"]), letter
+    budget_name = next((key for key in ("b", "f") if key in spec), "")
+    return f"{spec['name']!r} with {budget_name}={spec[budget_name]}" if budget_name else repr(
+        spec["name"]
+    ), budget_name
 
 
 def _declares_capacity(screen: Screen) -> bool:
-    """Return whether a capacity of 0 is meant: a class of the user's may only have omitted the method."""
-    rule = type(screen.screen if isinstance(screen, Piped) else screen)
-    return rule.__module__.startswith("dmtl.") or rule.capacity is not Screen.capacity
+    """Return whether a screen states its capacity. A user-defined class may only have inherited the default of 0."""
+    screen_class = type(screen.screen if isinstance(screen, Piped) else screen)
+    return screen_class.__module__.startswith("dmtl.") or screen_class.capacity is not Screen.capacity
 
 
 def check_changing(screen: Screen, changing: ChangingGraph, byzantine: Collection[int], config: Config) -> list[str]:
-    """Check a screen against the degrees of a changing graph, and return the warnings."""
-    least = screen.least_neighbours()
+    """Return a warning if a time-varying graph gives an honest rank too few neighbours in all of the first rounds."""
+    min_neighbours = screen.least_neighbours()
     rounds = min(config.rounds, 200)
-    if not (least and rounds):
+    if not (min_neighbours and rounds):
         return []
-    most = dict.fromkeys(sorted(set(range(changing.size)) - set(byzantine)), 0)
-    for round in range(rounds):  # the outer loop, because the graph caches a single round
-        for rank in most:
-            most[rank] = max(most[rank], int(changing.row(rank, round).receives.sum()))
-    short = [rank for rank, degree in most.items() if degree < least]
-    if not short:
+    max_degrees = dict.fromkeys(sorted(set(range(changing.size)) - set(byzantine)), 0)
+    for round in range(rounds):  # Rounds are the outer loop, because the graph caches a single round.
+        for rank in max_degrees:
+            max_degrees[rank] = max(max_degrees[rank], int(changing.row(rank, round).receives.sum()))
+    short_ranks = [rank for rank, degree in max_degrees.items() if degree < min_neighbours]
+    if not short_ranks:
         return []
     schedule = (config.time_varying or {})["name"]
     return [
-        f"{config.screen[-1]['name']!r} needs {least} neighbours, and {schedule!r} gives rank {short[0]} at most "
-        f"{most[short[0]]} in any of the first {rounds} rounds: that rank may learn alone. Lower b, or have "
-        f"more links active."
+        f"{config.screen[-1]['name']!r} needs {min_neighbours} neighbours, and {schedule!r} gives rank "
+        f"{short_ranks[0]} at most {max_degrees[short_ranks[0]]} in any of the first {rounds} rounds: that rank may "
+        f"learn alone. Lower b, or have more links active."
     ]
 
 
 def warn_of_small_draws(screen: Screen, topology: Topology, changing: ChangingGraph, config: Config) -> list[str]:
-    """Return a warning if a screen that defends a rank on its whole neighbourhood does not in every draw of it."""
+    """Return a warning if a screen withstands attackers among all neighbours, but none in some draw of the links."""
     for degree in sorted({len(topology.sources(rank)) for rank in range(topology.size)}):
         if screen.capacity(degree) and not find_capacity_in_draws(screen, changing, degree):
             return [
@@ -137,7 +140,7 @@ def warn_of_small_draws(screen: Screen, topology: Topology, changing: ChangingGr
 
 
 def check_screen(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: int, config: Config) -> None:
-    """Check a screen that trains a model on the local data, or computes the losses of what a method sends."""
+    """Raise CompatibilityError if a screen that trains or scores models does not suit the method or the task."""
     if screen.judges and not sends_models(algorithm, task, config):
         raise CompatibilityError(
             f"{config.screen[-1]['name']!r} judges models, and {config.algorithm['name']!r} sends other vectors. "
@@ -145,9 +148,11 @@ def check_screen(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: in
         )
     method: Any = algorithm._unwrap()
     is_fedem = is_instance_of(method, "dmtl.algorithms.mixtures.fedem:FedEM")
-    halves = isinstance(task, Halving) and (method.halves if is_fedem else not method.divides_rows)
-    if lack := screen.lacks(task, halves):
-        raise CompatibilityError(f"{config.screen[-1]['name']!r} with rank {rank}'s {name_task(task)}: {lack}")
+    can_halve_rows = isinstance(task, Halving) and (method.halves if is_fedem else not method.divides_rows)
+    if missing_ability := screen.lacks(task, can_halve_rows):
+        raise CompatibilityError(
+            f"{config.screen[-1]['name']!r} with rank {rank}'s {name_task(task)}: {missing_ability}"
+        )
 
 
 def object_to_data(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: int, config: Config) -> Iterator[str]:
@@ -159,20 +164,20 @@ def object_to_data(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: 
             f"{config.screen[-1]['name']!r} judges neighbours on held-out rows, and rank {rank} has none. "
             f"Hold some out: --held-out 0.3, or give each rank more rows."
         )
-    vectors = algorithm.message_shape(task)[0]
-    if vectors != 1 and not (algorithm.divides_rows or algorithm._unwrap()._screens_only_models):
+    vector_count = algorithm.message_shape(task)[0]
+    if vector_count != 1 and not (algorithm.divides_rows or algorithm._unwrap()._screens_only_models):
         yield (
-            f"{config.screen[-1]['name']!r} judges models, and a message of {config.algorithm['name']!r} has {vectors} "
-            f"vectors, not all of which are models. Use 'diffusion', 'laplacian' or 'network-lasso'."
+            f"{config.screen[-1]['name']!r} judges models, and a message of {config.algorithm['name']!r} has "
+            f"{vector_count} vectors, not all of which are models. Use 'diffusion', 'laplacian' or 'network-lasso'."
         )
 
 
 def sends_models(algorithm: Algorithm[Any], task: Task, config: Config) -> bool:
     """Return whether the vectors of a message are as long as the shared part of a model."""
-    f, d = algorithm.message_shape(task)
-    if f and config.private:
-        return d == wrappers.Shared(task, private_layers(config), np.zeros(0)).dim
-    return not f or d == task.dim
+    vector_count, vector_length = algorithm.message_shape(task)
+    if vector_count and config.private:
+        return vector_length == wrappers.Shared(task, private_layers(config), np.zeros(0)).dim
+    return not vector_count or vector_length == task.dim
 
 
 def name_task(task: Task) -> str:
@@ -183,30 +188,33 @@ def name_task(task: Task) -> str:
 def warn_of_exposure(
     method: Method, screen: Screen, byzantine: Collection[int], config: Config, is_auto: bool
 ) -> Iterator[str]:
-    """Yield what a Byzantine rank or the screen does to a method, and which method to take in its place.
+    """Yield warnings about the harm that an attacker or the screen can do to a method, with advice on a defence.
 
-    A run ``is_auto`` if the user has asked for ``--screen auto``.
+    ``is_auto`` says whether the user has asked for ``--screen auto``.
     """
     name = config.algorithm["name"]
     if (byzantine or is_auto) and (exposure := method.exposure()):
-        opening = "" if byzantine else "despite --screen auto, "
+        prefix = "" if byzantine else "despite --screen auto, "
         if ends_personalised(config):
-            opening = "until the last step personalises its models, "
-        yield f"{opening}{name!r} {exposure}{_advise_defence(config, is_auto)}"
+            prefix = "until the last step personalises its models, "
+        yield f"{prefix}{name!r} {exposure}{_advise_defence(config, is_auto)}"
     if Needs.UNSCREENED in method.needs and not screen.linear:
-        rule = config.screen[-1]["name"]
-        yield f"{name!r} asks no screen, so {rule!r} has no effect.{_advise_defence(config, is_auto)}"
-    if (byzantine or not screen.linear) and (broken := method.broken_sum()):
-        yield f"{name!r} {broken}{_advise_defence(config, is_auto)}"
+        screen_name = config.screen[-1]["name"]
+        yield f"{name!r} asks no screen, so {screen_name!r} has no effect.{_advise_defence(config, is_auto)}"
+    if (byzantine or not screen.linear) and (broken_invariant := method.broken_sum()):
+        yield f"{name!r} {broken_invariant}{_advise_defence(config, is_auto)}"
 
 
 def _advise_defence(config: Config, is_auto: bool) -> str:
-    """Return a sentence, after a space, that leads to the screened form of a run's method or to a defended relative."""
+    """Return advice to use the screened form of the run's method or a related method with a defence.
+
+    The sentence begins with a space. The result is empty if there is no advice.
+    """
     method = make("algorithm", config.algorithm)
-    if screened := method._screened_form():
-        return "" if is_auto or screened == method else " --screen auto turns its defence on."
-    takes_cap = method._force_limit and config.algorithm.get("relations") != "learned"
-    if takes_cap and not is_auto and config.screen[-1]["name"] == "average":
+    if screened_method := method._screened_form():
+        return "" if is_auto or screened_method == method else " --screen auto turns its defence on."
+    can_limit_force = method._force_limit and config.algorithm.get("relations") != "learned"
+    if can_limit_force and not is_auto and config.screen[-1]["name"] == "average":
         return " --screen auto turns its defence on."
-    relative = DEFENDED_RELATIVES.get(config.algorithm["name"])
-    return f" The nearest method with a defence is {relative!r} with --screen auto." if relative else ""
+    related_method = DEFENDED_RELATIVES.get(config.algorithm["name"])
+    return f" The nearest method with a defence is {related_method!r} with --screen auto." if related_method else ""

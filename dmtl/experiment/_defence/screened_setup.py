@@ -1,4 +1,8 @@
-"""Set up the screened form of a penalty: its schedule, and the seals that ranks announce before round 0."""
+"""Set up the screened form of a penalty: its schedule, and the seals that ranks announce before round 0.
+
+In this form, ranks relay signed records of their models. A seal is the commitment by which the other ranks verify the
+records of a rank.
+"""
 
 from __future__ import annotations
 
@@ -34,9 +38,9 @@ from dmtl.formats.table import FIRST_FORMAT_WITH_SELECTION
 __all__ = ["add_screened_rounds", "plan_screened"]
 
 NEAREST = 128
-"""A rank keeps the records of so many tasks."""
+"""The largest number of tasks whose records a rank stores."""
 MOST_PARAMETERS = 2000
-"""Weighing the priors decomposes a matrix of all pairs of features."""
+"""The largest model size, because weighting the priors decomposes a features-by-features matrix."""
 _SCREENED = METHOD + "screened"
 _VARIANT_NOTE = (
     "the screened variant gives a posterior mean, not the paper's minimiser; its strength has little effect."
@@ -45,15 +49,15 @@ _VARIANT_NOTE = (
 
 def plan_screened(method: Screenable, draft: Draft) -> Plan:
     """Return the plan of a run; raise CompatibilityError if it has screened=true and cannot have that form."""
-    settings = drop_conflicting_options(draft.settings, draft.rules)
-    config = settings.config
+    log = drop_conflicting_options(draft.settings, draft.rules)
+    config = log.config
     obstacles = list_obstacles(config) | {
         "its passes need synchronous rounds": config.asynchronous,
         "--stop would end it between two passes": config.stop,
     }
     if obstacle := next((clause for clause, is_present in obstacles.items() if is_present), ""):
         return _plan_unscreened(method, draft, obstacle)
-    plan = draft._replace(settings=settings).assemble(method)
+    plan = draft._replace(settings=log).assemble(method)
     task = tasks_of(plan).get(datasets_of(plan).ranks[0])
     if obstacle := find_obstacle_to_seals(plan):
         return _plan_unscreened(method, draft, obstacle)
@@ -63,10 +67,10 @@ def plan_screened(method: Screenable, draft: Draft) -> Plan:
     return with_settings(plan, settings_of(plan).decide("algorithm", plan.config.algorithm, _VARIANT_NOTE, Notice.NOTE))
 
 
-def add_screened_rounds(plan: Plan, method: Screenable, given_rounds: int) -> Plan:
-    """Return the plan with a new session that relays signed records. It is collective.
+def add_screened_rounds(plan: Plan, method: Screenable, requested_rounds: int) -> Plan:
+    """Return the plan with a new session that relays signed records. The call is collective.
 
-    If ``given_rounds`` is 0, the run gets the rounds that the records need on its graph.
+    If ``requested_rounds`` is 0, the run gets the rounds that the records need on its graph.
     """
     config = plan.config
     task = tasks_of(plan).get(datasets_of(plan).ranks[0])
@@ -75,8 +79,8 @@ def add_screened_rounds(plan: Plan, method: Screenable, given_rounds: int) -> Pl
     form = Form(method, selects=true_format(config) >= FIRST_FORMAT_WITH_SELECTION)
     codec = Codec(Seals("screened penalty"), 4 * (form.copies + 1) * (task.dim - task.intercepts) + 4, config.dtype)
     schedule = plan_schedule(selection, 1, codec.record_bytes, plan.conditions, plan.changing is not None, False)
-    schedule = schedule._replace(passes=form.passes)  # A store holds one pass, so each is as short as a single one.
-    plan = decide_relay_rounds(plan, given_rounds, schedule.rounds)
+    schedule = schedule._replace(passes=form.passes)  # A rank stores one pass at a time, so no pass gets longer.
+    plan = decide_relay_rounds(plan, requested_rounds, schedule.rounds)
     warnings = plan.warnings
     if config.shared_rows:
         warnings += ("the tasks have the same rows, so the screened form may take their common noise for a signal.",)
@@ -85,7 +89,10 @@ def add_screened_rounds(plan: Plan, method: Screenable, given_rounds: int) -> Pl
 
 
 def _plan_unscreened(method: Screenable, draft: Draft, obstacle: str) -> Plan:
-    """Return the plan of the plain form with a warning, if ``--screen auto`` has asked for the screened one."""
+    """Return the plan of the unscreened method with a warning, because ``obstacle`` rules out the screened form.
+
+    Raises CompatibilityError if the user, and not ``--screen auto``, has asked for the screened form.
+    """
     problem = f"{draft.config.algorithm['name']!r} cannot take its screened form, because {obstacle}"
     if not is_auto(draft.config):
         raise CompatibilityError(f"{problem}. Leave out screened=true, or use 'auto'.")
@@ -96,24 +103,31 @@ def _plan_unscreened(method: Screenable, draft: Draft, obstacle: str) -> Plan:
 
 
 def _seal(plan: Plan) -> Mapping[int, Screened]:
-    """Write the first records of this process, learn the seals of all ranks, and return the forgers' algorithms."""
+    """Write the first records of this process, gather the seals of all ranks, and return the forgers' algorithms."""
     session = cast(Screened, plan.algorithm).session
     records = session.first_records
     for rank in datasets_of(plan).ranks:
         task = cast(Likelihood, tasks_of(plan).get(rank))
         session.alone[rank] = learn_alone([task])[0]
         records[rank] = make_first_record(session.form, task, session.alone[rank])
-        # Models of length 0, from rows that say nothing, would lower the median length to which all are clipped.
+        # Zero models, which come from uninformative rows, would lower the median norm to which all are clipped.
         if records[rank][0].any() and datasets_of(plan).may_disclose(rank):
             session.authors[rank] = make_author(rank, task)
-    attacks = {rank: one.attack for rank, one in plan.byzantine.items() if isinstance(one.attack, Forge)}
+    attacks = {rank: attacker.attack for rank, attacker in plan.byzantine.items() if isinstance(attacker.attack, Forge)}
     if attacks:
-        own = {rank: records[rank].tobytes() for rank in attacks.keys() & records.keys()}
-        shown = gather_facts(plan, "record of a simulated attacker", lambda rank: own.get(rank, b""), bytes)
-        for rank in own:
-            true = np.array([np.frombuffer(shown[one]).reshape(records[rank].shape) for one in sorted(attacks)])
+        local_payloads = {rank: records[rank].tobytes() for rank in attacks.keys() & records.keys()}
+        attacker_payloads = gather_facts(
+            plan, "record of a simulated attacker", lambda rank: local_payloads.get(rank, b""), bytes
+        )
+        for rank in local_payloads:
+            true_records = np.array(
+                [
+                    np.frombuffer(attacker_payloads[attacker]).reshape(records[rank].shape)
+                    for attacker in sorted(attacks)
+                ]
+            )
             aim = attacks[rank].aim.replace("echo", "flatten")  # Before the seals there is nothing to echo.
-            records[rank] = forge_column(aim, true, true, plan.topology.view(rank, plan.config.seed))
+            records[rank] = forge_column(aim, true_records, true_records, plan.topology.view(rank, plan.config.seed))
 
     def announce(rank: int) -> bytes:
         author = session.authors.get(rank)

@@ -19,27 +19,30 @@ __all__ = ["needs_twin", "plan_twin"]
 
 
 def needs_twin(plan: Plan) -> bool:
-    """Return whether a run has an attack that a twin can measure, and the user has not switched that off."""
+    """Return whether a run has an attack that a silent twin can measure, and the user has not switched the twin off."""
     if not (plan.config.twin and 0 < len(plan.byzantine) < plan.topology.size) or plan.config.asynchronous:
         return False
-    powerless = find_powerless(plan.method, plan.byzantine)
+    powerless_ranks = find_powerless(plan.method, plan.byzantine)
     return any(
-        (poison or rank not in powerless) and not isinstance(attack, Silent)
+        (poison or rank not in powerless_ranks) and not isinstance(attack, Silent)
         for rank, (attack, poison) in plan.byzantine.items()
     )
 
 
 def plan_twin(plan: Plan, collective: Collective | None) -> Plan:
-    """Return the plan of the twin. Several processes need a new ``collective``, because their answers may differ."""
+    """Return the plan of the silent twin of a run.
+
+    A job of several processes needs a new ``collective``, because the values that the twin gathers may differ.
+    """
     groups = [msgspec.structs.replace(group, attack={"name": "silent"}, poison=None) for group in plan.config.byzantine]
     config = msgspec.structs.replace(plan.config, byzantine=groups)
     byzantine = dict.fromkeys(plan.byzantine, Byzantine(Silent(), None))
-    own = OwnRanks(collective, plan.process) if collective else None
-    twin = vary(plan, config=config, byzantine=byzantine, seat=collective, own=own)
-    # Poison changes the rows, and a task of the user's may keep a state.
+    own_ranks = OwnRanks(collective, plan.process) if collective else None
+    twin = vary(plan, config=config, byzantine=byzantine, seat=collective, own=own_ranks)
+    # Poisoning changes the rows, and a user-defined task may keep a state.
     has_same_rows = all(attack and not poison for attack, poison in plan.byzantine.values())
     if not (has_same_rows and type(plan.task).__module__.startswith("dmtl.")) or plan.task.uses_device:
-        twin = replace(twin)  # This copy shares no task.
+        twin = replace(twin)  # The copy does not reuse the cached tasks.
     twin = _renew_session(twin)
     twin.agree()
     return twin

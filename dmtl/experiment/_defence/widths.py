@@ -1,4 +1,4 @@
-"""Bounds that are a distance from the locally trained model: how wide they are on a run's data, and whether vacuous.
+"""Measure the bounds that are a distance from the locally trained model, and find out whether they are vacuous.
 
 A method that limits the force of its neighbours ends within the radius r = force / curvature of that model, and an
 anchored screen may be given its radius. If r exceeds the norm of the model, the ball contains the zero model too, so
@@ -24,7 +24,7 @@ _WEAK = 0.01
 
 
 class Ball(NamedTuple):
-    """The models that a bound allows one rank."""
+    """The ball around one rank's locally trained model in which a bound keeps the model of that rank."""
 
     rank: int
     radius: float
@@ -33,7 +33,7 @@ class Ball(NamedTuple):
 
     @property
     def share(self) -> float:
-        """The radius over the norm. From 1 on the bound is vacuous."""
+        """The radius divided by the norm. The bound is vacuous if this ratio is at least 1."""
         return self.radius / self.norm if self.radius < inf and self.norm > 0 else inf
 
 
@@ -43,21 +43,22 @@ def measure_balls(
     find_radius: Callable[[int, Task], float],
     find_curvature: Callable[[Task], float],
 ) -> list[Ball]:
-    """Return the balls of these ranks, the widest for its model first. The call is collective."""
+    """Return the balls of these ranks, in descending order of their relative radius. The call is collective."""
 
-    def measure(rank: int) -> list[Vec]:
+    def measure_ball(rank: int) -> list[Vec]:
         task = tasks.get(rank)  # Every rank builds its task, because that may gather the common scale.
         if rank not in ranks:
             return [np.zeros(2)]
         curvature = find_curvature(task)
         return [np.array([find_radius(rank, task), _measure_norm(task, curvature) if curvature > 0 else 0.0])]
 
-    answers = tasks.allgather("bound", measure)
-    balls = [Ball(rank, *map(float, np.abs(answers[rank][0]))) for rank in ranks]
+    measurements = tasks.allgather("bound", measure_ball)
+    balls = [Ball(rank, *map(float, np.abs(measurements[rank][0]))) for rank in ranks]
     return sorted(balls, key=lambda ball: -ball.share)
 
 
 def _measure_norm(task: Task, curvature: float) -> float:
+    """Return the norm of the model that minimises the task's loss, without its intercepts."""
     from dmtl.attacks.minimisers import minimiser
 
     local_model = (

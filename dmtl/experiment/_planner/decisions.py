@@ -1,10 +1,11 @@
-"""The settings of a run while it is planned: what the user has asked for, and what has been decided since.
+"""The log of the planner's decisions: the user's request, and the settings that have been decided since.
 
-The request never changes. Each choice of the planner goes through ``Settings.decide``, which records it and turns it
-into a warning if it overrules the user. Notes, ``dmtl check`` and the footnotes of studies are made of these records.
+The request never changes. Each choice of the planner goes through ``Settings.decide``, which records the choice and
+turns it into a warning if it overrules the user. Notes, ``dmtl check`` and the footnotes of studies are made of these
+records.
 
-A run stores the decided values as its settings, where they count as stated when it is planned again. What these values
-do not show is stored beside them, in ``Config.planning``, so that nothing has to be inferred from them.
+A run stores the decided values as its settings, where they count as stated when it is planned again. Decisions that
+these values do not show are stored beside them, in ``Config.planning``, so that nothing has to be inferred from them.
 """
 
 from __future__ import annotations
@@ -27,11 +28,11 @@ M = TypeVar("M", bound=Method)
 _ONLY_COMPLETED = ("algorithm", "screen")
 """A decision on one of these components resolves ``auto`` or fills a gap, and so overrules nothing."""
 _OPEN_VALUES = {"rounds": 0, "eval_every": 0, "stop": "", "tune": ""}
-"""The values by which a user leaves a setting to dmtl, where that value is not ``auto``."""
+"""The value that marks a setting as unset, for each setting where this value is not ``auto``."""
 
 
 class Settings(NamedTuple):
-    """The request and the decisions so far. It is immutable, so that the planner can try several screens."""
+    """The user's request and the decisions so far. The log is immutable, so the planner can try several screens."""
 
     request: Config
     config: Config
@@ -40,7 +41,7 @@ class Settings(NamedTuple):
     """One record for each setting that has been decided."""
 
     def find_stated(self, setting: str) -> Any:
-        """Return the value that the user has stated for a setting, or None if it was left open."""
+        """Return the value that the user has stated for a setting, or None if it is unset."""
         value = None
         if setting.startswith(METHOD):
             value = self._find_stated_for_method(setting.removeprefix(METHOD))
@@ -51,42 +52,46 @@ class Settings(NamedTuple):
     def decide(
         self, setting: str, value: Any, reason: str, notice: Notice = Notice.CHECK, *, revises: bool = False
     ) -> Settings:
-        """Give a setting its value, and record why. The caller applies a setting of a component to that component.
+        """Return a log in which a setting has this value, with the reason on record.
 
-        With ``revises`` the record replaces any earlier one of that setting. Without it, a second record is a defect
+        A setting of a component is only recorded, and the caller must apply it to the component.
+
+        With ``revises`` the record replaces any earlier record of the setting. Otherwise a second record is a defect
         of the planner, and raises RuntimeError.
         """
-        other_decisions = [earlier for earlier in self.decisions if earlier.setting != setting]
+        other_decisions = [record for record in self.decisions if record.setting != setting]
         if len(other_decisions) < len(self.decisions) and not revises:
             raise RuntimeError(f"the planner has already decided {setting!r}. Pass revises=True to decide it again.")
-        stated = None if setting in _ONLY_COMPLETED else self.find_stated(setting)
-        if stated is not None and stated != value:
-            decision = Decision(setting, value, reason, Notice.WARNING, stated)
+        stated_value = None if setting in _ONLY_COMPLETED else self.find_stated(setting)
+        if stated_value is not None and stated_value != value:
+            decision = Decision(setting, value, reason, Notice.WARNING, stated_value)
         else:
             decision = Decision(setting, value, reason, notice)
-        settings = self._replace(decisions=(*other_decisions, decision))
-        return settings.spell_out(**{setting: value}) if setting in Config.__struct_fields__ else settings
+        log = self._replace(decisions=(*other_decisions, decision))
+        return log.spell_out(**{setting: value}) if setting in Config.__struct_fields__ else log
 
     def record(self, decisions: Iterable[Decision], *, revises: bool = False) -> Settings:
-        """Make several decisions in turn."""
-        settings = self
+        """Return a log with several decisions made in turn."""
+        log = self
         for decision in decisions:
-            settings = settings.decide(
-                decision.setting, decision.value, decision.reason, decision.notice, revises=revises
-            )
-        return settings
+            log = log.decide(decision.setting, decision.value, decision.reason, decision.notice, revises=revises)
+        return log
 
     def change_method(self, method: M, decisions: list[Decision], *, revises: bool = False) -> tuple[Settings, M]:
-        """Record decisions on the settings of a method, and return the method that has them."""
+        """Record decisions on the settings of a method, and return the new log and the changed method."""
         values = {decision.setting.removeprefix(METHOD): decision.value for decision in decisions}
         changes = {name: value for name, value in values.items() if value != getattr(method, name)}
         return self.record(decisions, revises=revises), replace(cast(Any, method), **changes) if changes else method
 
     def spell_out(self, **values: Any) -> Settings:
-        """Write settings in the form in which they are stored, such as a component with all its declared defaults."""
+        """Return a log whose configuration has these values, without recording a decision.
+
+        This writes settings in their stored form, such as a component with all its declared defaults.
+        """
         return self._replace(config=msgspec.structs.replace(self.config, **values))
 
     def _find_stated_for_method(self, name: str) -> Any:
+        """Return the value that the user has stated for the method's setting ``name``, or None."""
         spec = self.request.algorithm
         if name not in spec and "" not in spec:
             return None
@@ -94,7 +99,7 @@ class Settings(NamedTuple):
         value = getattr(method, name, None)
         if name in spec and not isinstance(spec, Given):
             return value
-        # Neither an object nor a value without its key tells which settings the user has named.
+        # An object or a positional value does not show which settings the user has named, so defaults count as unset.
         field = getattr(method, "__dataclass_fields__", {}).get(name)
         return None if field is None or value == field.default else value
 
@@ -110,5 +115,5 @@ def name_method_and_screen(config: Config) -> tuple[str, str]:
 
 
 def list_sentences(decisions: Iterable[Decision], *notices: Notice) -> tuple[str, ...]:
-    """Return the sentences of the decisions that have one of these notices, each once."""
+    """Return the reasons of the decisions that have one of these notices, without duplicates."""
     return tuple(dict.fromkeys(decision.describe() for decision in decisions if decision.notice in notices))

@@ -15,12 +15,12 @@ __all__ = ["Draft"]
 
 
 class Draft(NamedTuple):
-    """A run whose rows have been read and whose network stands, and which lacks its method."""
+    """A partly planned run: its rows have been read and its network is built, but its method is still to be planned."""
 
     settings: Settings
     rules: DefenceRules
     has_runner: bool
-    """Whether dmtl drives all nodes of a process together. A user of ``plan`` may drive each by itself."""
+    """Whether dmtl drives all nodes of a process together. A caller of ``plan`` may drive each node separately."""
     plan_method: Callable[[Settings, Method], Plan]
 
     @property
@@ -29,5 +29,5 @@ class Draft(NamedTuple):
         return self.settings.config
 
     def assemble(self, method: Method) -> Plan:
-        """Return the checked plan with a method."""
+        """Return the complete and checked plan of this run with ``method``."""
         return self.plan_method(self.settings, method)

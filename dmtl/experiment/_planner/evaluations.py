@@ -1,4 +1,4 @@
-"""The default interval and samples of evaluations, where these would otherwise cost more than the training.
+"""Choose the default interval and sample size of evaluations, so that they do not cost more than the training.
 
 One evaluation of a neural network passes over all test rows, and a round over a single mini-batch. The interval follows
 from counts of rows and never from a clock, so it is the same in every process and in every repetition of a run.
@@ -25,93 +25,105 @@ __all__ = ["can_sample", "decide_evaluations"]
 CROWD = 1000
 """From this many ranks on, a run evaluates a fifth as often, because one evaluation costs several rounds."""
 _SHARE = 1 / 5
-"""The largest share of a run's work that goes into evaluations, unless the last one or the fewest points need more."""
+"""The largest share of a run's work that goes into evaluations, unless the minimum number of evaluations needs more."""
 _GRADIENT_COST = 2
-"""A gradient costs at least so many forward passes."""
+"""The minimum cost of a gradient, in forward passes."""
 _CNN_GRADIENT_COST = 3
-"""The same for the CNN, most of whose layers also pass the gradient on to their inputs."""
+"""The cost of a gradient of the CNN, in forward passes. Most of its layers also pass the gradient on to their inputs.
+"""
 _INTERVALS = 10
-"""Neural networks are scored on samples if a curve on all rows would have fewer intervals."""
+"""Neural networks are scored on samples if a learning curve on all rows would have fewer intervals than this."""
 _LEAST_INTERVALS = 4
-"""Even a short run needs a point before its last third, to tell whether it has converged."""
+"""Even a short run needs an evaluation before its last third, to show whether it has converged."""
 _LEAST_SAMPLE = 200
-"""An error rate on so many rows has a standard error of at most 0.035 for one rank."""
+"""An error rate on this number of rows has a standard error of at most 0.035 for one rank."""
 _CHEAP_ROWS = 1000
-"""A module of the user's own on so few rows is evaluated as often as any other model."""
+"""A user's PyTorch module is evaluated as often as any other model if an evaluation takes at most this many rows."""
 
 
 def decide_evaluations(plan: Plan) -> Plan:
-    """Fill in the rounds between two evaluations, once the length of the run is known. It may be a collective call."""
+    """Fill in the rounds between two evaluations, once the length of the run is known. The call may be collective."""
     if plan.config.eval_every:
         return plan
-    interval, sample = _space_evaluations(plan, plan.config)
+    interval, sample_rows = _space_evaluations(plan, plan.config)
     if plan.topology.size >= CROWD and not isinstance(plan.task, GivenTasks):
         interval *= 5
     reason = "a run has about 50 evaluations, and fewer if they are costly."
     if not interval:
         reason = "evaluations become ever rarer, because the length of the run is not known."
-    settings = settings_of(plan).decide("eval_every", interval, reason)
-    if sample and not plan.config.curve_rows:
+    log = settings_of(plan).decide("eval_every", interval, reason)
+    if sample_rows and not plan.config.curve_rows:
         reason = (
-            f"the learning curve is scored on samples of {sample:,} rows a rank, and the final models on all test "
+            f"the learning curve is scored on samples of {sample_rows:,} rows a rank, and the final models on all test "
             "rows. With --eval-every, each point uses all of them."
         )
-        settings = settings.decide("curve_rows", sample, reason, Notice.NOTE)
-    return with_settings(plan, settings)
+        log = log.decide("curve_rows", sample_rows, reason, Notice.NOTE)
+    return with_settings(plan, log)
 
 
 def _space_evaluations(plan: Plan, config: Config) -> tuple[int, int]:
-    """Return the rounds between two evaluations, and the size of their samples or 0. It may be a collective call."""
+    """Return the rounds between two evaluations, and the sample size or 0 for all rows. The call may be collective."""
     is_cnn = is_instance_of(plan.task, "dmtl.tasks._cnn:CNN")
     is_torch = is_instance_of(plan.task, "dmtl.tasks.torch:Torch")
     if not (config.every and (plan.pool.image_shape or is_cnn or is_torch)):
         return config.every, 0
     from dmtl.tasks._cnn import LOSS_ROWS  # Other runs need not load the tasks of PyTorch.
 
-    if plan.pool.min_count > 1:  # Separate sites do not tell their sizes for the sake of speed.
+    if plan.pool.min_count > 1:  # Separate sites do not disclose their row counts merely to gain speed.
         return config.every, 0
-    training, other = _count_rows(plan)
-    batch = min(plan.task.batch or training, training)
-    # Only the tasks of PyTorch remember the training loss, which an evaluation needs twice.
+    training_rows, scoring_rows = _count_rows(plan)
+    batch_rows = min(plan.task.batch or training_rows, training_rows)
+    # Only the PyTorch tasks cache the training loss, which an evaluation needs twice.
     passes = 1 if is_cnn or is_torch else 2
 
-    def count_evaluated(sample: int) -> int:
-        """Return the rows that one evaluation passes over, with samples of that size."""
-        return min(other, sample) + passes * min(training, LOSS_ROWS if is_cnn and plan.task.batch else sample)
+    def count_evaluated_rows(sample_rows: int) -> int:
+        """Return the number of rows that one evaluation passes over, with samples of this size."""
+        return min(scoring_rows, sample_rows) + passes * min(
+            training_rows, LOSS_ROWS if is_cnn and plan.task.batch else sample_rows
+        )
 
-    all_rows = max(training, other)
-    full_cost = count_evaluated(all_rows)
+    all_rows = max(training_rows, scoring_rows)
+    full_cost = count_evaluated_rows(all_rows)
     if is_torch and full_cost <= _CHEAP_ROWS and not plan.pool.image_shape:
         return config.every, 0
-    steps = config.algorithm.get("steps") or config.algorithm.get("epochs", 0) * ceil(training / batch) or 1
-    budget = config.rounds * steps * batch * (_CNN_GRADIENT_COST if is_cnn else _GRADIENT_COST) * _SHARE / (1 - _SHARE)
+    steps = config.algorithm.get("steps") or config.algorithm.get("epochs", 0) * ceil(training_rows / batch_rows) or 1
+    budget = (
+        config.rounds * steps * batch_rows * (_CNN_GRADIENT_COST if is_cnn else _GRADIENT_COST) * _SHARE / (1 - _SHARE)
+    )
     intervals = int(budget / full_cost) - 1
-    wanted = min(_INTERVALS, config.rounds)
-    sample = 0
+    target_intervals = min(_INTERVALS, config.rounds)
+    sample_rows = 0
     is_neural = is_cnn or is_torch or is_instance_of(plan.task, "dmtl.tasks.mlp:MLP")
-    if intervals < wanted and is_neural and can_sample(config):
-        # The end is scored on all rows, and so is the training loss with which it is compared.
-        affordable = (budget - 2 * full_cost + other) / wanted
-        size = max(bisect_right(range(1, all_rows), affordable, key=count_evaluated) // 100 * 100, _LEAST_SAMPLE)
-        if count_evaluated(size) < full_cost:
-            sample = size
-            intervals = min(wanted, int(budget / count_evaluated(size)))
-    return max(config.every, ceil(config.rounds / max(intervals, _LEAST_INTERVALS))), sample
+    if intervals < target_intervals and is_neural and can_sample(config):
+        # The end is scored on all rows, and so is the training loss with which the end is compared.
+        affordable_rows = (budget - 2 * full_cost + scoring_rows) / target_intervals
+        size = max(
+            bisect_right(range(1, all_rows), affordable_rows, key=count_evaluated_rows) // 100 * 100, _LEAST_SAMPLE
+        )
+        if count_evaluated_rows(size) < full_cost:
+            sample_rows = size
+            intervals = min(target_intervals, int(budget / count_evaluated_rows(size)))
+    return max(config.every, ceil(config.rounds / max(intervals, _LEAST_INTERVALS))), sample_rows
 
 
 def can_sample(config: Config) -> bool:
-    """Return whether a run has fixed rows, and knows at each evaluation whether it is the last."""
+    """Return whether evaluations can use samples: the rows must be fixed, and the last round known in advance."""
     return not (config.stream or config.seconds)
 
 
 def _count_rows(plan: Plan) -> tuple[int, int]:
-    """Return the training rows and the other evaluated rows of a typical rank; a minority cannot decide them."""
-    data = datasets_of(plan)
+    """Return the median numbers of training rows and of other evaluated rows, which no minority of ranks controls."""
+    datasets = datasets_of(plan)
 
-    def count(rank: int) -> list[Vec]:
-        training = np.count_nonzero(is_training(data.parts(rank)))
-        return [np.array([training, len(plan.rows[rank]) - training + data.count_foreign_test_rows(rank)], np.float64)]
+    def count_rank_rows(rank: int) -> list[Vec]:
+        training_rows = np.count_nonzero(is_training(datasets.parts(rank)))
+        return [
+            np.array(
+                [training_rows, len(plan.rows[rank]) - training_rows + datasets.count_foreign_test_rows(rank)],
+                np.float64,
+            )
+        ]
 
-    answers = np.array([counts for (counts,) in data.allgather("evaluated rows", count)])
-    training, other = (int(median_low(column)) for column in np.nan_to_num(answers).clip(1, 2**40).T)
-    return training, other
+    row_counts = np.array([counts for (counts,) in datasets.allgather("evaluated rows", count_rank_rows)])
+    training_rows, scoring_rows = (int(median_low(column)) for column in np.nan_to_num(row_counts).clip(1, 2**40).T)
+    return training_rows, scoring_rows

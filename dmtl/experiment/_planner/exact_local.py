@@ -1,7 +1,7 @@
-"""Decide whether ``local`` goes to the minimiser of each loss at once, in place of gradient steps.
+"""Decide whether the method ``local`` computes the minimiser of each loss directly, in place of gradient steps.
 
 Gradient descent needs thousands of rounds on correlated features or few rows. Both ways have the same limit, so the
-planner takes the short one unless the user has said anything about the training.
+planner takes the direct one unless the user has set any option of the training.
 """
 
 from __future__ import annotations
@@ -26,45 +26,45 @@ __all__ = ["decide_exact_local"]
 
 
 def decide_exact_local(
-    plan: Plan, settings: Settings, situation: Situation, plan_method: Callable[[Settings, Method], Plan]
+    plan: Plan, log: Settings, facts: Situation, plan_method: Callable[[Settings, Method], Plan]
 ) -> Plan:
-    """Return a new plan with ``local:exact=true`` if the user has left the training of ``local`` wholly open.
+    """Return a new plan with ``local:exact=true`` if the user has set no option of the training of ``local``.
 
-    ``settings`` are those from which ``plan_method`` has made the plan. The call may be collective. It raises
-    CompatibilityError if the user has stated that setting for a loss without a proximal map.
+    ``log`` is the decision log from which ``plan_method`` has made ``plan``. The call may be collective. It raises
+    CompatibilityError if the user has stated ``exact=true`` for a loss without a proximal map.
     """
-    config = settings.config
+    config = log.config
     method = plan.method
     if isinstance(method, Local) and method.exact:
-        if not _has_proximal_maps(plan, situation):
+        if not _has_proximal_maps(plan, facts):
             raise CompatibilityError(
                 "'local' has exact=true, which needs a smooth loss with a proximal map, such as least squares. "
                 "Leave it out."
             )
         return plan
-    is_open = method == Local() and true_format(config) >= FIRST_FORMAT_WITH_EXACT_LOCAL
+    has_default_settings = method == Local() and true_format(config) >= FIRST_FORMAT_WITH_EXACT_LOCAL
     # Ranks that join late, and a limit in seconds, refer to a run of many rounds.
     has_length = config.rounds or config.stop or config.tune or config.join or config.seconds
-    if not is_open or has_length or needs_gradients(config, situation.tasks):
+    if not has_default_settings or has_length or needs_gradients(config, facts.tasks):
         return plan
-    if not (_needs_solving(config, situation) and _has_proximal_maps(plan, situation)):
+    if not (_needs_solving(config, facts) and _has_proximal_maps(plan, facts)):
         return plan
     reason = "'local' goes to the minimiser of each loss at once, because neither settings nor rounds were given."
-    return plan_method(*settings.change_method(method, [Decision(METHOD + "exact", True, reason)]))
+    return plan_method(*log.change_method(method, [Decision(METHOD + "exact", True, reason)]))
 
 
-def _needs_solving(config: Config, situation: Situation) -> bool:
-    """Return whether the losses have a minimiser that is yet to be found. Without a ridge, classes may have none."""
-    if situation.tasks:
-        return all(task.strong_convexity > 0 or getattr(task, "direct_prox", False) for task in situation.tasks)
+def _needs_solving(config: Config, facts: Situation) -> bool:
+    """Return whether the losses have a minimiser that is yet to be found. An unpenalised classifier may have none."""
+    if facts.tasks:
+        return all(task.strong_convexity > 0 or getattr(task, "direct_prox", False) for task in facts.tasks)
     loss = config.task or {}
     ridge = loss.get("l2")
     return ridge != "auto" and (ridge != 0 or loss.get("name") == "least-squares")
 
 
-def _has_proximal_maps(plan: Plan, situation: Situation) -> bool:
-    """Return whether all losses are smooth and have a proximal map. One of the user's own is built to find that out."""
-    tasks = situation.tasks
+def _has_proximal_maps(plan: Plan, facts: Situation) -> bool:
+    """Return whether all losses are smooth and have a proximal map. A user-defined task is built to find this out."""
+    tasks = facts.tasks
     if not tasks:
         name = (plan.config.task or {}).get("name", "")
         if not is_place(name):

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 __all__ = ["decide_step_size", "is_cnn", "with_image_shape"]
 
 _HEAVY_BALL = ("fedavg-gossip", "fedprox-gossip", "local")
-"""The methods whose momentum is a sum of the gradients of a round. That of 'diffusion' is an average."""
+"""The methods whose momentum is a sum of the gradients of a round. The momentum of 'diffusion' is an average."""
 _ONLINE = ("dmtc", "dmtc-joint", "drom")
 """The methods whose own default step falls as 1 / sqrt(t), and is soon too short to train a neural network."""
 
@@ -30,32 +30,35 @@ def is_cnn(task: object) -> TypeGuard[CNN]:
 
 
 def with_image_shape(data: Rows, config: Config) -> Rows:
-    """Return the data stage with the shape of its images in the loss, from which stored models are built again."""
+    """Return the data with the image shape written into the loss ``cnn``, so that stored models can be rebuilt."""
     if not is_cnn(data.task) or data.task.shape or config.features:
         return data
     task = replace(data.task, shape="x".join(map(str, data.pool.image_shape)))
     return data._replace(task=task, settings={**data.settings, "task": describe("task", task)})
 
 
-def decide_step_size(settings: Settings, method: Method, data: Rows, batches: int) -> tuple[Settings, Method]:
-    """Fill in the step size, which other losses take from their curvature. An epoch has so many ``batches``."""
+def decide_step_size(log: Settings, method: Method, data: Rows, batches: int) -> tuple[Settings, Method]:
+    """Fill in the step size for the loss ``cnn``. Other losses derive it from their curvature.
+
+    ``batches`` is the number of mini-batches in an epoch.
+    """
     if not is_cnn(data.task):
-        return settings, method
+        return log, method
     from dmtl.tasks._cnn import STEP_SIZE
 
-    name = settings.config.algorithm["name"]
-    if name in _ONLINE and settings.find_stated(METHOD + "step_size") is None:
+    name = log.config.algorithm["name"]
+    if name in _ONLINE and log.find_stated(METHOD + "step_size") is None:
         reason = f"{name!r} takes the constant step size {STEP_SIZE}, because its falling one trains 'cnn' too slowly."
-        return settings.change_method(method, [Decision(METHOD + "step_size", STEP_SIZE, reason, Notice.LOG)])
+        return log.change_method(method, [Decision(METHOD + "step_size", STEP_SIZE, reason, Notice.LOG)])
     has_setting = "step_size" in getattr(method, "__dataclass_fields__", ())
     if not (has_setting and method.step_size is None) or method.steps_anywhere:
-        return settings, method
+        return log, method
     factor = _sum_momentum(method, batches) if name in _HEAVY_BALL else 1.0
     reason = "the loss 'cnn' has a default step size, because its curvature is not known."
     if factor > 1:
         reason += f" It is shortened, because the momentum applies a gradient up to {factor:.1f} times."
     step_size = float(f"{STEP_SIZE / factor:.2g}")
-    return settings.change_method(method, [Decision(METHOD + "step_size", step_size, reason)])
+    return log.change_method(method, [Decision(METHOD + "step_size", step_size, reason)])
 
 
 def _sum_momentum(method: Any, batches: int) -> float:

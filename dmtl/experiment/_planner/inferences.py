@@ -1,4 +1,4 @@
-"""What the planner makes of settings that the user has left open, and how the user hears of it."""
+"""Infer settings that the user has not stated, and report these inferences to the user."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ _SIGNING = ("auto", "mixed-model", "empirical-bayes")
 """These methods may sign what they send, so that a message with flipped signs would merely be invalid."""
 
 
-def decide_attack(settings: Settings, method: Method) -> Settings:
+def decide_attack(log: Settings, method: Method) -> Settings:
     """Give Byzantine ranks that have neither attack nor poison an attack that can act on the method."""
-    config = settings.config
+    config = log.config
     if all(group.attack or group.poison for group in config.byzantine):
-        return settings
+        return log
     may_sign = config.algorithm["name"] in _SIGNING or method._sharing is Sharing.SIGNED_MODELS
     name = "forge" if may_sign else "sign-flip"
     reason = f"the attack is {name!r}, the default for {config.algorithm['name']!r}; {advise('attack')} sets another."
     attack = {"name": name}
     groups = [group if group.attack or group.poison else replace(group, attack=attack) for group in config.byzantine]
-    return settings.decide("byzantine.attack", name, reason, Notice.LOG).spell_out(byzantine=groups)
+    return log.decide("byzantine.attack", name, reason, Notice.LOG).spell_out(byzantine=groups)
 
 
 def check_honest_rank(config: Config) -> None:
@@ -47,7 +47,7 @@ def check_honest_rank(config: Config) -> None:
 
 
 def list_explanations(config: Config) -> list[str]:
-    """Return the sentences of those specs that are not as the user has written them."""
+    """Return the explanations attached to specs that differ from the user's input, without duplicates."""
     specs = [getattr(config, key) for key in SPEC_KEYS]
     specs += config.screen
     specs += [fault for group in config.byzantine for fault in (group.attack, group.poison)]
@@ -55,8 +55,8 @@ def list_explanations(config: Config) -> list[str]:
 
 
 def log_inferences(sentences: Iterable[str]) -> None:
-    """Tell a caller in Python what was inferred. Unless logging is configured, that goes to standard error."""
+    """Log the inferences for a Python caller. Unless logging is configured, they go to standard error."""
     for sentence in sentences:
-        import logging  # Most runs have nothing to tell, and need not load it.
+        import logging  # Most runs have nothing to log, and need not load this module.
 
         logging.getLogger("dmtl.inferences").warning("dmtl: %s", sentence)

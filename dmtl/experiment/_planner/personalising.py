@@ -1,4 +1,4 @@
-"""Decide whether a run personalises its models."""
+"""Decide whether a run ends with the personalisation step, which adapts each rank's model to its own task."""
 
 from __future__ import annotations
 
@@ -23,41 +23,44 @@ _NOTE = "--screen auto personalises each task's model at the end; --no-personali
 LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
 MOST_FEATURES = 4000
 _MOST_FEATURES_UNASKED = 1000
-"""The last step decomposes a matrix of all pairs of features, which beyond this can take longer than the rounds."""
+"""The limit without an explicit ``--personalise``. Beyond it, a matrix decomposition can outlast the rounds."""
 
 
-def decide_personalising(settings: Settings, method: Method, situation: Situation) -> Settings:
+def decide_personalising(log: Settings, method: Method, facts: Situation) -> Settings:
     """Decide whether to personalise. Raises CompatibilityError if the user asks for it where it cannot be done."""
-    config = settings.config
-    rules = situation.rules
+    config = log.config
+    rules = facts.rules
     if not rules.protects_all_methods:
-        method = situation.requested_method
+        method = facts.requested_method
     if config.personalise:
-        if obstacle := _find_obstacle(config, method, situation):
+        if obstacle := _find_obstacle(config, method, facts):
             raise CompatibilityError(f"--personalise {obstacle}. Leave it out.")
-        caveat = _describe_small_move(config, method, situation)
-        return settings.decide("personalise", True, caveat, Notice.NOTE) if caveat else settings
-    # Off is stored as None, so that such a run has the digest that it had before there was this setting.
+        caveat = _describe_small_move(config, method, facts)
+        return log.decide("personalise", True, caveat, Notice.NOTE) if caveat else log
+    # False is stored as None, so that such a run keeps the hash that it had before this setting existed.
     if config.personalise is False or not is_auto(config):
-        return settings.spell_out(personalise=None)
-    is_only_defence = rules.protects_all_methods and bool(bind_screened(method, situation.info).exposure())
-    if not (is_only_defence or rules.prefers_personalising(config, situation.tasks_differ)):
-        return settings.decide("personalise", None, "the ranks share one task, so their models are not personalised.")
-    proposal = settings
+        return log.spell_out(personalise=None)
+    is_only_defence = rules.protects_all_methods and bool(bind_screened(method, facts.info).exposure())
+    if not (is_only_defence or rules.prefers_personalising(config, facts.tasks_differ)):
+        return log.decide("personalise", None, "the ranks share one task, so their models are not personalised.")
+    tentative_log = log
     if is_only_defence and certifies(config.stop):
         reason = "the last step, which is this method's only defence, replaces the models that it would certify."
-        proposal = proposal.decide("stop", "", reason)
-    if obstacle := _find_obstacle(proposal.config, method, situation):
-        return settings.decide("personalise", None, f"personalising {obstacle}.")
-    if caveat := _describe_small_move(config, method, situation):
-        return proposal.decide("personalise", True, caveat, Notice.NOTE)
-    return proposal.decide("personalise", True, _NOTE, Notice.LOG)
+        tentative_log = tentative_log.decide("stop", "", reason)
+    if obstacle := _find_obstacle(tentative_log.config, method, facts):
+        return log.decide("personalise", None, f"personalising {obstacle}.")
+    if caveat := _describe_small_move(config, method, facts):
+        return tentative_log.decide("personalise", True, caveat, Notice.NOTE)
+    return tentative_log.decide("personalise", True, _NOTE, Notice.LOG)
 
 
-def _describe_small_move(config: Config, method: Method, situation: Situation) -> str:
-    """Return a note if the last step will have no models of neighbours, unless it is the method's only defence."""
-    bound = situation.bind(method)
-    if bound.exposure() or find_payload(bound, situation.info.topology) is not Payload.OTHER:
+def _describe_small_move(config: Config, method: Method, facts: Situation) -> str:
+    """Return a note if personalisation will lack the neighbours' models and so may gain less, or an empty string.
+
+    There is no note if personalisation is the method's only defence.
+    """
+    bound_method = facts.bind(method)
+    if bound_method.exposure() or find_payload(bound_method, facts.info.topology) is not Payload.OTHER:
         return ""
     return (
         f"the messages of {config.algorithm['name']!r} are not known to be models, so personalising may keep only a "
@@ -65,35 +68,35 @@ def _describe_small_move(config: Config, method: Method, situation: Situation) -
     )
 
 
-def _find_obstacle(config: Config, method: Method, situation: Situation) -> str:
+def _find_obstacle(config: Config, method: Method, facts: Situation) -> str:
     """Return a clause that says why a run cannot personalise, or an empty string."""
-    tasks = situation.tasks
-    features = situation.features
+    tasks = facts.tasks
+    feature_count = facts.features
     is_linear = (config.task or {}).get("name") in LOSSES
     if tasks:
         rows = (task._observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks)
         first_rows = next(rows)
         is_linear = bool(first_rows) and all(rows)
-        features = first_rows.x.shape[1] if first_rows else 0
-    most_features = MOST_FEATURES if config.personalise else _MOST_FEATURES_UNASKED
+        feature_count = first_rows.x.shape[1] if first_rows else 0
+    max_features = MOST_FEATURES if config.personalise else _MOST_FEATURES_UNASKED
     obstacles = {
         f"needs one of the losses {', '.join(LOSSES)}, and these tasks have another": not is_linear,
         **list_method_obstacles(method, config.algorithm["name"]),
         "needs all rows at once, and --stream shows only the newest": config.stream,
         "needs whole models, and --private withholds layers": config.private,
         f"would replace the models that --stop {config.stop} certifies": certifies(config.stop),
-        f"takes at most {most_features:,} features, and there are {features:,}": features > most_features,
+        f"takes at most {max_features:,} features, and there are {feature_count:,}": feature_count > max_features,
     }
     return next((text for text, is_present in obstacles.items() if is_present), "")
 
 
-def can_personalise(config: Config, method: Method, situation: Situation) -> bool:
+def can_personalise(config: Config, method: Method, facts: Situation) -> bool:
     """Return whether a run could have ``--personalise``, at least without its stopping criterion."""
-    return not _find_obstacle(msgspec.structs.replace(config, personalise=True, stop=""), method, situation)
+    return not _find_obstacle(msgspec.structs.replace(config, personalise=True, stop=""), method, facts)
 
 
 def list_method_obstacles(method: Method, name: str) -> dict[str, bool]:
-    """Return each reason why a method may rule out personalising, and whether this one does."""
+    """Map each reason why a method can rule out personalisation to whether the reason applies to ``method``."""
     return {
         f"needs messages of neighbours, and {name!r} sends none": not method._sharing.has_messages,
         f"has nothing to add to {name!r}, which already weighs against learning alone": method._personalises,

@@ -1,10 +1,11 @@
-"""Decide whether ranks follow the tasks or the nodes, if a graph names the tasks in another order than the data.
+"""Decide whether ranks follow the tasks or the nodes, if the graph and the data order the tasks differently.
 
-Ranks follow the tasks, so that a change of topology changes only the links. A command that numbers ranks, however, must
-keep its meaning, and counts the nodes of its graph. Its ranks follow the nodes, and each task draws its test rows and
-its chance to be Byzantine by its position in the data.
+By default ranks follow the tasks, so that a change of topology changes only the links. However, a command that refers
+to ranks by number must keep its meaning, in which these numbers count the nodes of the graph. In this case the ranks
+follow the nodes. The test rows of a task, and whether it is drawn as Byzantine, still depend on its position in the
+data.
 
-The planner stores this decision, because a stored configuration numbers even those Byzantine ranks that were drawn.
+The planner stores this decision, because a stored configuration lists even randomly drawn Byzantine ranks by number.
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ def choose_rank_order(config: Config) -> tuple[str, str]:
         return config.rank_order, ""
     if not may_name_nodes(config.topology) or "{rank}" in str(config.data):
         return "tasks", ""
-    earlier = Path(config.start_from, "config.toml")
-    if config.start_from and earlier.is_file() and has_former_order(read_file(str(earlier))):
+    earlier_config_path = Path(config.start_from, "config.toml")
+    if config.start_from and earlier_config_path.is_file() and has_former_order(read_file(str(earlier_config_path))):
         return "former", "ranks follow the nodes of the graph, as they did in the run that this one starts from."
     if setting := _find_numbering(config):
         return "nodes", (
@@ -39,27 +40,27 @@ def choose_rank_order(config: Config) -> tuple[str, str]:
 
 
 def may_name_nodes(topology: Spec) -> bool:
-    """Return whether a topology is the user's own or a file, so that its nodes can have the names of tasks."""
+    """Return whether a topology is user-defined or a file, so that its nodes can have the names of tasks."""
     return topology.get("name") in ("file", "graph") or is_place(topology.get("name", ""))
 
 
-def has_former_order(stored: Mapping[str, Any]) -> bool:
+def has_former_order(stored_config: Mapping[str, Any]) -> bool:
     """Return whether the test rows of a stored run may depend on the order of its graph's nodes."""
-    return stored.get("rank_order", "former") == "former" and may_name_nodes(stored.get("topology") or {})
+    return stored_config.get("rank_order", "former") == "former" and may_name_nodes(stored_config.get("topology") or {})
 
 
 def _find_numbering(config: Config) -> str:
     """Return a setting that refers to ranks by number, or an empty string if none does."""
     faults = [(kind, getattr(group, kind)) for group in config.byzantine for kind in ("attack", "poison")]
     components = [*faults, ("algorithm", config.algorithm), ("shift", config.shift)]
-    uses = [
+    usage_flags = [
         ("byzantine", not all(is_name(rank) for group in config.byzantine for rank in group.ranks)),
         *((key, bool(getattr(config, key))) for key in ("slow", "join", "splits")),
         ("time_varying", may_name_nodes(config.time_varying or {})),
         ("weights", is_place(config.weights)),
         *((kind, _numbers_ranks(kind, describe(kind, make(kind, spec)))) for kind, spec in components if spec),
     ]
-    return next((setting for setting, is_used in uses if is_used), "")
+    return next((setting for setting, is_used in usage_flags if is_used), "")
 
 
 def _numbers_ranks(key: str, value: Any) -> bool:

@@ -1,7 +1,7 @@
 """Decide the length of a run. ``termination`` has the stopping criteria, and explains when ranks can apply one.
 
-``decide_rounds`` serves most runs. Two lengths are known only once the tasks have been built, and then take the place
-of its estimate: that of a method which relays records, and that on which the ranks of an attacked run agree.
+``decide_rounds`` serves most runs. Two lengths are known only once the tasks have been built, and then replace its
+estimate: the length of a method that relays signed records, and the length on which the ranks of an attacked run agree.
 """
 
 from __future__ import annotations
@@ -28,69 +28,75 @@ __all__ = ["agree_on_rounds", "decide_relay_rounds", "decide_rounds"]
 STEPS = 200
 """The extra rounds per rank for a method with exact averages, each of which may take a round per rank."""
 SWEEPS = 60
-"""How often an asynchronous form hears from its slowest and farthest rank by default; enough for about four digits."""
+"""How often the slowest and farthest rank's information reaches all ranks in an asynchronous run, by default.
+
+This suffices for about four correct digits.
+"""
 TUNED = 5
 """The factor by which tuning raises the limit on the rounds, for each fold."""
 
 
-def decide_rounds(settings: Settings, method: Method, screen: Screen, situation: Situation) -> Settings:
+def decide_rounds(log: Settings, method: Method, screen: Screen, facts: Situation) -> Settings:
     """Fill in the number of rounds, and a stopping criterion if the ranks can evaluate one together."""
-    config = settings.config
-    network = situation.network
-    has_lost_stop = bool(settings.request.stop) and not config.stop  # It has given way to a defence.
-    expects_attack = bool(network.byzantine) or has_lost_stop or _distrusts_votes(settings.request, screen, situation)
+    config = log.config
+    network = facts.network
+    has_lost_stop = bool(log.request.stop) and not config.stop  # A defence has made the planner drop it.
+    expects_attack = bool(network.byzantine) or has_lost_stop or _distrusts_votes(log.request, screen, facts)
     if config.rounds:
         can_vote = not expects_attack or method._sharing is Sharing.NOTHING
         tests_convergence = config.tune and can_vote and not config.planning.has_fixed_length
-        return _decide_stop(settings, method) if tests_convergence else settings
+        return _decide_stop(log, method) if tests_convergence else log
     if config.stream:
-        rounds = max(1, ceil(situation.data.longest / config.stream))
-        return settings.decide("rounds", rounds, "the run ends with the longest stream.")
-    if not config.stop and (fixed_length := _find_fixed_length(config, method, situation, expects_attack)):
-        return settings.decide("rounds", *fixed_length)
+        rounds = max(1, ceil(facts.data.longest / config.stream))
+        return log.decide("rounds", rounds, "the run ends with the longest stream.")
+    if not config.stop and (fixed_length := _find_fixed_length(config, method, facts, expects_attack)):
+        return log.decide("rounds", *fixed_length)
     averages_per_step = method._convergence.averages_per_step if config.tune else 1
-    limit = MOST + STEPS * averages_per_step * network.topology.size * (Needs.STATIC in method.needs)
+    max_rounds = MOST + STEPS * averages_per_step * network.topology.size * (Needs.STATIC in method.needs)
     if config.tune:
-        limit *= TUNED * (config.tune_folds or 1)
-    return _decide_stop(settings, method).decide("rounds", limit, "the run ends then even if it has not converged.")
+        max_rounds *= TUNED * (config.tune_folds or 1)
+    return _decide_stop(log, method).decide("rounds", max_rounds, "the run ends then even if it has not converged.")
 
 
-def decide_relay_rounds(plan: Plan, given_rounds: int, needed_rounds: int) -> Plan:
+def decide_relay_rounds(plan: Plan, requested_rounds: int, needed_rounds: int) -> Plan:
     """Give a method that relays records the rounds that it needs on the graph, or warn if the user gives fewer."""
-    settings = settings_of(plan)
-    if not given_rounds:
-        settings = settings.decide("rounds", needed_rounds, "all records have then crossed the graph.", revises=True)
-    warning = describe_unfinished(plan.method, settings.config, needed_rounds)
-    return with_settings(plan, settings, warnings=(*plan.warnings, warning) if warning else plan.warnings)
+    log = settings_of(plan)
+    if not requested_rounds:
+        log = log.decide("rounds", needed_rounds, "all records have then crossed the graph.", revises=True)
+    warning = describe_unfinished(plan.method, log.config, needed_rounds)
+    return with_settings(plan, log, warnings=(*plan.warnings, warning) if warning else plan.warnings)
 
 
-def agree_on_rounds(plan: Plan, situation: Situation) -> Plan:
-    """Let the ranks lengthen an attacked run that has no end of its own, and mark its last third. It is collective."""
-    settings = settings_of(plan)
+def agree_on_rounds(plan: Plan, facts: Situation) -> Plan:
+    """Let the ranks agree on the length of a run that has no requested length and no stopping criterion.
+
+    The plan also records the round at which the last third of the training begins. The call is collective.
+    """
+    log = settings_of(plan)
     config = plan.config
-    if settings.request.rounds == config.planning.chosen_rounds > 0 and not config.stop:
+    if log.request.rounds == config.planning.chosen_rounds > 0 and not config.stop:
         return vary(plan, last_third=config.planning.last_third)
-    if settings.request.rounds or config.stream or config.stop or _get_own_rounds(plan.method):
+    if log.request.rounds or config.stream or config.stop or _get_own_rounds(plan.method):
         return plan
-    is_fixed = _distrusts_votes(settings.request, plan.screen, situation)
+    is_fixed = _distrusts_votes(log.request, plan.screen, facts)
     tuning_rounds, training_rounds = (count_tuning_rounds(plan), config.rounds) if is_fixed else choose_rounds(plan)
     if tuning_rounds + training_rounds != config.rounds:
         reason = "the ranks agree on the length beforehand, from the steps that they need to converge alone."
         if is_fixed:
             reason = f"the trials of --tune take {tuning_rounds} rounds, and the final run takes {training_rounds}."
-        settings = settings.decide("rounds", tuning_rounds + training_rounds, reason, revises=True)
-    return with_settings(plan, settings, last_third=tuning_rounds + 2 * training_rounds // 3)
+        log = log.decide("rounds", tuning_rounds + training_rounds, reason, revises=True)
+    return with_settings(plan, log, last_third=tuning_rounds + 2 * training_rounds // 3)
 
 
 def _find_fixed_length(
-    config: Config, method: Method, situation: Situation, expects_attack: bool
+    config: Config, method: Method, facts: Situation, expects_attack: bool
 ) -> tuple[int, str] | None:
-    """Return the rounds and the reason if the run cannot simply go on until it converges."""
-    topology = situation.network.topology
-    conditions = situation.network.conditions
-    if own_rounds := _get_own_rounds(method):
-        return own_rounds, "the method has a length of its own."
-    if is_cnn(situation.data.task) and not config.tune:
+    """Return the rounds and the reason if the run cannot simply go on until it converges, and otherwise None."""
+    topology = facts.network.topology
+    conditions = facts.network.conditions
+    if method_rounds := _get_own_rounds(method):
+        return method_rounds, "the method has a length of its own."
+    if is_cnn(facts.data.task) and not config.tune:
         return FIXED, "the loss of a neural network keeps falling, so the run has a fixed length."
     if is_asynchronous(method) and not topology.directed:
         rounds = _rounds_without_waiting(topology, conditions)
@@ -101,35 +107,40 @@ def _find_fixed_length(
     return None
 
 
-def _decide_stop(settings: Settings, method: Method) -> Settings:
-    if settings.config.stop:
-        return settings
+def _decide_stop(log: Settings, method: Method) -> Settings:
+    """Fill in the default stopping criterion of the method, unless the run has a criterion already."""
+    if log.config.stop:
+        return log
     criterion = FAST if is_accelerated(method) else DEFAULT
-    if method._convergence.ends_by_scores and (settings.config.task or {}).get("name") == "hinge":
+    if method._convergence.ends_by_scores and (log.config.task or {}).get("name") == "hinge":
         criterion = HINGE
-    return settings.decide("stop", criterion, "by this criterion the ranks detect that this solver has converged.")
+    return log.decide("stop", criterion, "by this criterion the ranks detect that this solver has converged.")
 
 
 def _get_own_rounds(method: Method) -> int:
+    """Return the number of rounds that the method prescribes or has by default, or 0."""
     return method.planned_rounds or method._default_rounds
 
 
-def _distrusts_votes(config: Config, screen: Screen, situation: Situation) -> bool:
-    """Return whether ``auto`` has chosen a ``screen``, and the run gets a number of rounds that no message can change.
+def _distrusts_votes(config: Config, screen: Screen, facts: Situation) -> bool:
+    """Return whether ``auto`` has chosen the screen, so that the run gets a length that no message can change.
 
-    A screened run need not settle, and where ranks may lie they cannot vote on its end.
+    A screened run need not converge, and where ranks may lie they cannot vote on its end.
     """
     if not config.tune:
-        return situation.hides_attackers and not screen.linear
+        return facts.hides_attackers and not screen.linear
     has_anchor = screen.anchored or screen._starts_alone
-    is_auto = situation.hides_attackers or may_come_from_auto(config)
-    return has_anchor and is_auto and situation.rules.fixes_tuned_length and config.agreement == "robust"
+    is_auto = facts.hides_attackers or may_come_from_auto(config)
+    return has_anchor and is_auto and facts.rules.fixes_tuned_length and config.agreement == "robust"
 
 
 def _rounds_without_waiting(topology: Topology, conditions: Conditions) -> int:
-    """Choose the length of a run whose ranks do not wait: one that has done its rounds no longer answers the others."""
+    """Return the rounds of an asynchronous run, which must allow for the slowest rank and the longest path.
+
+    Ranks do not wait for each other, and a rank that has finished its rounds no longer sends messages.
+    """
     link = conditions.link
     rounds_per_hop = 1 / (1 - link.drop) + link.age / 2 + (link.delay + link.jitter / 2) / (conditions.pace or TICK)
-    sweep = max(conditions.slow.values(), default=1.0) + GraphInfo(topology).diameter * rounds_per_hop
-    all_connected = max([0, *conditions.joins.values(), *(split.end for split in conditions.splits)])
-    return all_connected + min(MOST, max(FIXED, ceil(SWEEPS * sweep)))
+    rounds_per_sweep = max(conditions.slow.values(), default=1.0) + GraphInfo(topology).diameter * rounds_per_hop
+    first_connected_round = max([0, *conditions.joins.values(), *(split.end for split in conditions.splits)])
+    return first_connected_round + min(MOST, max(FIXED, ceil(SWEEPS * rounds_per_sweep)))

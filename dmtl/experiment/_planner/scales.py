@@ -18,36 +18,41 @@ __all__ = ["decide_scales", "is_scale_part_of_model"]
 
 
 def is_scale_part_of_model(task: Mapping[str, Any] | None, features: object) -> bool:
-    """Return whether the scale decides which functions a linear model has: with a feature map, or without intercept."""
+    """Return whether scaling changes the functions that a linear model can express.
+
+    This is so with a feature map, or without an intercept.
+    """
     return bool(features) or not (task or {}).get("bias", True)
 
 
-def decide_scales(settings: Settings, method: Method, data: Rows) -> Settings:
+def decide_scales(log: Settings, method: Method, data: Rows) -> Settings:
     """Replace ``auto`` in the scaling of features and targets."""
-    if settings.config.standardise == "auto":
-        # A ridge chosen by the evidence gains from the common scale, so a fair baseline gets that scale too.
+    if log.config.standardise == "auto":
+        # A ridge penalty chosen by the marginal likelihood gains from the common scale, so a fair baseline gets that
+        # scale too.
         chooses_ridge = isinstance(getattr(data.task, "l2", 0.0), str)
         if is_plain_local(method) and not (chooses_ridge or data.pool.image_shape):
-            settings = settings.decide("standardise", "own", "a rank that learns alone knows only its own scale.")
+            log = log.decide("standardise", "own", "a rank that learns alone knows only its own scale.")
         else:
-            settings = settings.decide("standardise", "common", "models are comparable only on a common scale.")
-    return _decide_targets(settings, data)
+            log = log.decide("standardise", "common", "models are comparable only on a common scale.")
+    return _decide_targets(log, data)
 
 
-def _decide_targets(settings: Settings, data: Rows) -> Settings:
-    targets = settings.config.targets
+def _decide_targets(log: Settings, data: Rows) -> Settings:
+    """Decide the scaling of the targets; raise CompatibilityError if the task cannot have the requested scaling."""
+    targets = log.config.targets
     task = data.task
     name = describe("task", task)["name"]
     if data.pool.classes:
-        return settings.decide("targets", "none", "classes have no scale.")
+        return log.decide("targets", "none", "classes have no scale.")
     if targets == "auto":
         # Synthetic data keep the units of their papers, and the user's own task may compute errors by itself.
         if isinstance(task, Rescalable) and task.rescaled and data.pool.truth is None and not is_place(name):
-            return settings.decide("targets", settings.config.standardise, "targets are scaled as the features are.")
-        return settings.decide("targets", "none", "the targets of these data or of this loss keep their units.")
+            return log.decide("targets", log.config.standardise, "targets are scaled as the features are.")
+        return log.decide("targets", "none", "the targets of these data or of this loss keep their units.")
     if targets != "none" and not isinstance(task, Rescalable):
         raise CompatibilityError(
             f"--targets {targets} changes the units of the targets, and task {name!r} would report its errors "
             f"in the new ones. Leave it out."
         )
-    return settings
+    return log

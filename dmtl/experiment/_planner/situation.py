@@ -1,4 +1,4 @@
-"""What is known of a run once its rows have been read and its network stands."""
+"""The facts of a run that are known once its rows have been read and its network is built."""
 
 from __future__ import annotations
 
@@ -37,11 +37,15 @@ class Situation(NamedTuple):
     tasks_differ: bool
     """Whether the ranks are best served by different models."""
     can_hold_out: bool
-    """Whether given tasks all have held-out rows, or else the user has not ruled them out."""
+    """Whether all tasks that the user has passed in have held-out rows or, without such tasks, may hold some out."""
     hides_attackers: bool
     """Whether the defence is chosen without regard to the attackers that a benchmark injects."""
 
     def bind(self, method: Method) -> Method:
-        """Return a method on the graph. On a directed one it stays unbound, and the checks refuse it if need be."""
+        """Return the method bound to the graph.
+
+        On a directed graph the method stays unbound unless it learns its strength, and later checks refuse it if
+        necessary.
+        """
         stays_unbound = self.network.topology.directed and not learns_strength(method)
         return method if stays_unbound else method._bind_to_graph(self.info)

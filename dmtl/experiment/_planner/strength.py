@@ -1,4 +1,4 @@
-"""Decide whether ``laplacian`` learns its strength, or keeps a fixed one."""
+"""Decide whether ``laplacian`` learns its coupling strength, or keeps a fixed one."""
 
 from __future__ import annotations
 
@@ -19,59 +19,59 @@ from dmtl.formats.table import FIRST_FORMAT_WITH_LEARNT_STRENGTH
 __all__ = ["ADAPTIVE_LOSSES", "decide_strength"]
 
 ADAPTIVE_LOSSES = ("least-squares", "logistic", "softmax")
-"""The losses with which the strength can be learnt. On counts that has not beaten a fixed strength."""
+"""The losses with which the strength can be learnt. On count data, learning has not beaten a fixed strength."""
 _STRENGTH = METHOD + "strength"
 
 
-def decide_strength(settings: Settings, method: Method, situation: Situation) -> tuple[Settings, Method]:
-    """Let ``--screen auto`` choose ``strength=auto``, and replace that value where the run cannot serve it."""
+def decide_strength(log: Settings, method: Method, facts: Situation) -> tuple[Settings, Method]:
+    """Let ``--screen auto`` choose ``strength=auto``, and replace this value by 1 if the run cannot learn it."""
     if not isinstance(method, Laplacian):
-        return settings, method
+        return log, method
     if learns_strength(method):
-        if obstacle := _find_obstacle(settings.config, situation):
+        if obstacle := _find_obstacle(log.config, facts):
             reason = f"'laplacian' takes strength=1 in place of auto, which {obstacle}."
-            return settings.change_method(method, [Decision(_STRENGTH, 1.0, reason, Notice.WARNING)])
-    elif _is_left_to_auto(settings, method, situation):
+            return log.change_method(method, [Decision(_STRENGTH, 1.0, reason, Notice.WARNING)])
+    elif _is_left_to_auto(log, method, facts):
         reason = "--screen auto lets 'laplacian' learn its strength; laplacian:strength=1 keeps it fixed."
-        settings, method = settings.change_method(method, [Decision(_STRENGTH, "auto", reason, Notice.LOG)])
+        log, method = log.change_method(method, [Decision(_STRENGTH, "auto", reason, Notice.LOG)])
     else:
-        return settings, method
+        return log, method
 
-    settings = settings.spell_out(algorithm=describe("algorithm", method))
-    config = settings.config
+    log = log.spell_out(algorithm=describe("algorithm", method))
+    config = log.config
     if config.tune:
-        settings = settings.decide("tune", "", "strength=auto learns both the strength and the ridge.")
-    if not (config.rounds or config.stop) and (config.asynchronous or unreliable(situation.network.conditions, config)):
-        settings = settings.decide("rounds", FIXED, "ranks need more rounds if some messages do not arrive.")
-    return settings, method
+        log = log.decide("tune", "", "strength=auto learns both the strength and the ridge.")
+    if not (config.rounds or config.stop) and (config.asynchronous or unreliable(facts.network.conditions, config)):
+        log = log.decide("rounds", FIXED, "ranks need more rounds if some messages do not arrive.")
+    return log, method
 
 
-def _is_left_to_auto(settings: Settings, method: Laplacian, situation: Situation) -> bool:
+def _is_left_to_auto(log: Settings, method: Laplacian, facts: Situation) -> bool:
     """Return whether the user has asked for ``--screen auto``, and for nothing that refers to a fixed strength."""
-    config = settings.config
+    config = log.config
     if not (is_auto(config) and config.personalise and true_format(config) >= FIRST_FORMAT_WITH_LEARNT_STRENGTH):
         return False
-    if method != Laplacian() or settings.find_stated(_STRENGTH) is not None or config.tune or config.stop:
+    if method != Laplacian() or log.find_stated(_STRENGTH) is not None or config.tune or config.stop:
         return False
-    topology = situation.network.topology
+    topology = facts.network.topology
     if all(len(topology.sources(rank)) <= 2 for rank in range(topology.size)):
-        return False  # The median of three proposals is a poor centre, and a fixed strength does better on a ring.
-    return not (has_batches(config, situation.tasks) or _find_obstacle(config, situation))
+        return False  # The median of only three models is a poor centre, and a fixed strength does better on a ring.
+    return not (has_batches(config, facts.tasks) or _find_obstacle(config, facts))
 
 
-def _find_obstacle(config: Config, situation: Situation) -> str:
+def _find_obstacle(config: Config, facts: Situation) -> str:
     """Return a clause that says why a run cannot learn its strength, or an empty string."""
-    is_served = (config.task or {}).get("name") in ADAPTIVE_LOSSES
-    features = situation.features
-    if situation.tasks:
-        tasks = situation.tasks
+    is_loss_supported = (config.task or {}).get("name") in ADAPTIVE_LOSSES
+    feature_count = facts.features
+    if facts.tasks:
+        tasks = facts.tasks
         rows = [task._observations(keeps_sparse=True) if isinstance(task, Likelihood) else None for task in tasks]
-        is_served = all(table is not None and table.family != "poisson" for table in rows)
-        features = rows[0].x.shape[1] if rows[0] else 0
+        is_loss_supported = all(table is not None and table.family != "poisson" for table in rows)
+        feature_count = rows[0].x.shape[1] if rows[0] else 0
     obstacles = {
-        f"needs one of the losses {', '.join(ADAPTIVE_LOSSES)}": not is_served,
+        f"needs one of the losses {', '.join(ADAPTIVE_LOSSES)}": not is_loss_supported,
         "needs all rows at once, whereas --stream shows only the newest": config.stream,
         "needs whole models, whereas --private withholds layers": config.private,
-        f"takes at most {MOST_FEATURES:,} features": features > MOST_FEATURES,
+        f"takes at most {MOST_FEATURES:,} features": feature_count > MOST_FEATURES,
     }
     return next((text for text, is_present in obstacles.items() if is_present), "")

@@ -1,8 +1,8 @@
-"""Lets each process of a job forget the rows of the others, after it has read all rows in order to divide them.
+"""Let each process of a job discard the rows of other processes, once it has read all rows in order to divide them.
 
 A partition depends on the targets and groups of all rows, so every process reads the whole source. Afterwards the job
-goes on as if each process had read only its own rows. Until then an array of features keeps the type in which it is
-stored, which for pixels takes an eighth of the memory.
+goes on as if each process had read only its own rows. Until then the features keep the dtype of their file, which for
+pixels takes an eighth of the memory.
 
 Later comparisons see only the rows that each process has kept, so the whole tables are compared here.
 """
@@ -33,46 +33,52 @@ from dmtl.formats.table import FIRST_FORMAT_WITH_TASK_DIGESTS
 __all__ = ["keep_own_rows"]
 
 _BLOCK_BYTES = 2**20
-"""An array is hashed in blocks of rows of about this size, because one that is stored by columns must be copied."""
+"""An array is hashed in blocks of rows of about this size, because a column-major array must be copied."""
 
 
 def keep_own_rows(data: Rows, config: Config, method: Method, byzantine: Mapping[int, Byzantine]) -> Rows:
     """Return the rows that this process needs, in double precision. ``config`` has the settings of the data stage.
 
-    The process of a Byzantine rank that uses the rows of other ranks keeps all.
+    A process keeps all rows if one of its Byzantine ranks uses the rows of other ranks.
     """
-    own = data.own
-    knowing_ranks = {rank for rank, faults in byzantine.items() if _uses_other_rows(faults)}
-    is_divided = config.partition != NATURAL or bool(knowing_ranks)
-    if not own or data.local_rows_only or not is_divided or _needs_all_rows(data, config, method):
+    own_ranks = data.own
+    omniscient_ranks = {rank for rank, faults in byzantine.items() if _uses_other_rows(faults)}
+    is_divided = config.partition != NATURAL or bool(omniscient_ranks)
+    if not own_ranks or data.local_rows_only or not is_divided or _needs_all_rows(data, config, method):
         return data._replace(pool=_widen(data.pool, data))
     pool = data.pool
     rows = data.rows
-    if knowing_ranks.isdisjoint(own.ranks):
-        kept = np.sort(np.concatenate([rows[rank] for rank in own.ranks]))
-        pool = pool.take_rows(kept)
+    if omniscient_ranks.isdisjoint(own_ranks.ranks):
+        local_indices = np.sort(np.concatenate([rows[rank] for rank in own_ranks.ranks]))
+        pool = pool.take_rows(local_indices)
         rows = [np.arange(0)] * len(rows)
-        for rank in own.ranks:
-            rows[rank] = np.searchsorted(kept, data.rows[rank])
+        for rank in own_ranks.ranks:
+            rows[rank] = np.searchsorted(local_indices, data.rows[rank])
     pool = _widen(pool, data)
     source = make("data", config.data)
     if source.own or source.splits:
-        _check_same_table(data.pool, own, config)
+        _check_same_table(data.pool, own_ranks, config)
     else:
-        own.assume(ROWS, "")
+        own_ranks.assume(ROWS, "")
         pool = replace(pool, whole_hash=rough_rows(data.pool, data.rows))
-    vars(pool)["task_count"] = data.pool.task_count  # Tasks without names cannot be counted from some of the rows.
-    own.has_whole_table = True
+    vars(pool)["task_count"] = data.pool.task_count  # Unnamed tasks cannot be counted from a subset of the rows.
+    own_ranks.has_whole_table = True
     return data._replace(pool=pool, rows=rows, local_rows_only=True)
 
 
-def _check_same_table(pool: Pool, own: OwnRanks, config: Config) -> None:
-    """Raise ConfigError unless all processes have read the same rows and columns in the same order; collective."""
-    own_hash = _hash_table(pool)
-    hashes = own.ask("whole table", lambda _: own_hash, str)
-    by_process = dict(zip(own.process.tolist(), hashes, strict=True))
-    if others := sorted(process for process, table_hash in by_process.items() if table_hash != by_process[0]):
-        subject = f"process {others[0]} has" if len(others) == 1 else f"processes {list_some(others, 8)} have"
+def _check_same_table(pool: Pool, own_ranks: OwnRanks, config: Config) -> None:
+    """Raise ConfigError unless all processes have read the same table in the same order. The call is collective."""
+    local_hash = _hash_table(pool)
+    hashes = own_ranks.ask("whole table", lambda _: local_hash, str)
+    hash_by_process = dict(zip(own_ranks.process.tolist(), hashes, strict=True))
+    if differing_processes := sorted(
+        process for process, table_hash in hash_by_process.items() if table_hash != hash_by_process[0]
+    ):
+        subject = (
+            f"process {differing_processes[0]} has"
+            if len(differing_processes) == 1
+            else f"processes {list_some(differing_processes, 8)} have"
+        )
         raise ConfigError(
             f"--data {config.data.get('path') or config.data['name']}: {subject} read other rows or columns than "
             "process 0. Give each host the same copy of the whole table. Hosts can have their own rows only without "
@@ -91,6 +97,7 @@ def _hash_table(pool: Pool) -> str:
 
 
 def _uses_other_rows(faults: Byzantine) -> bool:
+    """Return whether the attack or the poisoning of a Byzantine rank reads the rows of other ranks."""
     is_omniscient = any(isinstance(part, Omniscient) for part in parts(faults.attack))
     return is_omniscient or bool(faults.poison and type(faults.poison).source is not Poison.source)
 
@@ -101,9 +108,11 @@ def _needs_all_rows(data: Rows, config: Config, method: Method) -> bool:
         return True
     if config.format < FIRST_FORMAT_WITH_TASK_DIGESTS or (data.own and data.own.collective.size == 1):
         return True
-    # Processes with only their own rows fill gaps together only if the source has declared that it may have some.
+    # Processes with only their own rows impute missing values jointly only if the source declares that it may have
+    # some.
     return not data.pool.missing and data.pool.x.dtype.kind == "f" and bool(np.isnan(entries(data.pool.x)).any())
 
 
 def _widen(pool: Pool, data: Rows) -> Pool:
+    """Return the pool with its features in double precision, if they still have the dtype of their file."""
     return replace(pool, x=pool.x.astype(np.float64)) if data.has_stored_type and pool.x.dtype != np.float64 else pool

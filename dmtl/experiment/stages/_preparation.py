@@ -36,19 +36,19 @@ __all__ = ["prepare"]
 
 
 class _Graphs:
-    """Generates the graph for a number of ranks, which the data may still change."""
+    """A cache of the run's graph for each number of ranks, because the data may still change that number."""
 
     def __init__(
-        self, settings: Settings, collective: Collective | None, choose_topology: Callable[[int], Spec] | None
+        self, log: Settings, collective: Collective | None, choose_topology: Callable[[int], Spec] | None
     ) -> None:
-        self.given_generator: GraphGenerator = make("topology", settings.config.topology)
-        self._settings = settings
+        self.given_generator: GraphGenerator = make("topology", log.config.topology)
+        self._settings = log
         self._collective = collective
         self._choose_topology = choose_topology
         self._graphs: dict[int, Graph] = {}
 
     def choose_generator(self, size: int) -> tuple[GraphGenerator, Config]:
-        """Return the generator, and the configuration that names it."""
+        """Return the graph generator for ``size`` ranks, and the configuration that names this generator."""
         if not self._choose_topology:
             return self.given_generator, self._settings.config
         topology = self._choose_topology(size)
@@ -64,7 +64,7 @@ class _Graphs:
 
 
 def prepare(
-    settings: Settings,
+    log: Settings,
     method: Method,
     rules: DefenceRules,
     ranks: int,
@@ -72,11 +72,11 @@ def prepare(
     tasks: Sequence[Task],
     choose_topology: Callable[[int], Spec] | None,
 ) -> tuple[Settings, Situation]:
-    """Read the rows, build the network, and write the components of both into the settings."""
-    config = settings.config
+    """Read the rows and build the network. Return the log with the components of both, and the facts of the run."""
+    config = log.config
     rank_order, reason = choose_rank_order(config)
     data, network = _read_and_connect(
-        config, method, ranks, collective, tasks, _Graphs(settings, collective, choose_topology), rank_order
+        config, method, ranks, collective, tasks, _Graphs(log, collective, choose_topology), rank_order
     )
     features = optional("features", config.features)
     has_dictionary = isinstance(features, AutoFeatures)
@@ -84,19 +84,19 @@ def prepare(
         raise CompatibilityError("--features auto needs standardised columns. Leave out --standardise none.")
     shift = optional("shift", config.shift)
     specs = {"features": explicit("features", features), "shift": explicit("shift", shift), **data.settings}
-    settings = settings._replace(config=network.config).spell_out(**specs)
+    log = log._replace(config=network.config).spell_out(**specs)
     if config.rank_order == "auto" and data.has_moved_tasks:
-        settings = settings.decide("rank_order", rank_order, reason, Notice.LOG)
+        log = log.decide("rank_order", rank_order, reason, Notice.LOG)
     elif config.rank_order == "auto" and data.nodes:
-        settings = settings.decide("rank_order", "tasks", "ranks follow the tasks, and not the nodes of the graph.")
-    settings = settings.spell_out(shared_rows=None) if tasks else _decide_shared_rows(settings, data)
-    settings, data = _decide_count_limit(settings, method, data)
-    has_natural_tasks = settings.config.partition == NATURAL and data.pool.task_count > 1
-    data = keep_own_rows(data, settings.config, method, network.byzantine)
-    columns = data.pool.x.shape[1]
-    feature_map = features.drawn(columns, config.seed) if features and not has_dictionary else None
-    forbids_held_out = rules.honours_held_out and settings.find_stated("held_out") == 0
-    return settings, Situation(
+        log = log.decide("rank_order", "tasks", "ranks follow the tasks, and not the nodes of the graph.")
+    log = log.spell_out(shared_rows=None) if tasks else _decide_shared_rows(log, data)
+    log, data = _decide_count_limit(log, method, data)
+    has_natural_tasks = log.config.partition == NATURAL and data.pool.task_count > 1
+    data = keep_own_rows(data, log.config, method, network.byzantine)
+    column_count = data.pool.x.shape[1]
+    feature_map = features.drawn(column_count, config.seed) if features and not has_dictionary else None
+    forbids_held_out = rules.honours_held_out and log.find_stated("held_out") == 0
+    return log, Situation(
         rules=rules,
         requested_method=method,
         network=network,
@@ -106,8 +106,8 @@ def prepare(
         collective=collective,
         feature_map=feature_map,
         shift=shift,
-        features=feature_map(np.zeros((1, columns))).shape[1] if feature_map else columns,
-        tasks_differ=rules.have_different_tasks(settings.config, has_natural_tasks),
+        features=feature_map(np.zeros((1, column_count))).shape[1] if feature_map else column_count,
+        tasks_differ=rules.have_different_tasks(log.config, has_natural_tasks),
         can_hold_out=all(task.held_out_rows for task in tasks) if tasks else not forbids_held_out,
         hides_attackers=rules.is_blind and has_auto_screen(config),
     )
@@ -122,6 +122,7 @@ def _read_and_connect(
     graphs: _Graphs,
     rank_order: str,
 ) -> tuple[Rows, Network]:
+    """Read the rows, and build the network for the resulting number of ranks."""
     if tasks:
         check_unnamed(graphs.given_generator)
         data = given_rows(config, tasks)
@@ -138,32 +139,32 @@ def _read_and_connect(
     return with_image_shape(data, config), network
 
 
-def _decide_shared_rows(settings: Settings, data: Rows) -> Settings:
+def _decide_shared_rows(log: Settings, data: Rows) -> Settings:
     """Decide whether tasks with the same rows also have the same test rows."""
-    request = settings.request
-    # A source whose tasks can be read one by one has no row in two of them, and no process could know if it had.
+    request = log.request
+    # A source whose tasks can be read one by one has no row in two tasks, and no process could detect one.
     if data.local_rows_only or not has_shared_rows(data.pool) or make("data", request.data).splits:
-        return settings.spell_out(shared_rows=None)
-    is_earlier = true_format(request) < FIRST_FORMAT_WITH_SHARED_ROWS
-    if request.shared_rows == "together" or not (request.shared_rows or is_earlier):
-        return settings.decide("shared_rows", "together", "tasks have the same rows, so they share their test rows.")
+        return log.spell_out(shared_rows=None)
+    is_earlier_format = true_format(request) < FIRST_FORMAT_WITH_SHARED_ROWS
+    if request.shared_rows == "together" or not (request.shared_rows or is_earlier_format):
+        return log.decide("shared_rows", "together", "tasks have the same rows, so they share their test rows.")
     if not request.test or data.pool.test is not None:
-        return settings
+        return log
     warning = (
         "tasks have the same rows, and each draws its own test rows, as up to release 0.5.0. Neighbours train on them, "
         "so test errors are too low. Start a new run to correct that."
     )
-    return settings.decide("shared_rows", request.shared_rows, warning, Notice.WARNING)
+    return log.decide("shared_rows", request.shared_rows, warning, Notice.WARNING)
 
 
-def _decide_count_limit(settings: Settings, method: Method, data: Rows) -> tuple[Settings, Rows]:
-    """Leave the limit on predicted counts out of models that are published with privacy noise."""
+def _decide_count_limit(log: Settings, method: Method, data: Rows) -> tuple[Settings, Rows]:
+    """Remove the upper limit on predicted counts from Poisson models that are published with privacy noise."""
     loss: Any = data.task
     if not (Needs.CLIPPING in method.needs and is_instance_of(loss, "dmtl.tasks._poisson:Poisson") and loss.limited):
-        return settings, data
+        return log, data
     loss = replace(loss, limited=False)
     reason = (
         "predicted counts are not limited, because the limit would reveal a task's largest count despite the noise."
     )
-    settings = settings.decide("task.limited", False, reason, Notice.WARNING)
-    return settings.spell_out(task=describe("task", loss)), data._replace(task=loss)
+    log = log.decide("task.limited", False, reason, Notice.WARNING)
+    return log.spell_out(task=describe("task", loss)), data._replace(task=loss)

@@ -46,12 +46,12 @@ _FILE = "dmtl.data.file:File"
 _DEFAULT_RANKS = 8
 """The number of ranks if neither the settings nor the tasks of the data decide it."""
 _FEW_NUMBERS = 2**16
-"""So many are generated sooner than the processes could tell each other about theirs."""
+"""Up to this number of synthetic values, generating all is faster than a collective exchange between processes."""
 _ROW_SETTINGS = (
     *("data", "task", "partition", "tasks", "test", "held_out", "standardise", "targets", "shift", "features"),
     *("tune", "start_from", "test_set"),
 )
-"""The settings that need access to rows, which tasks built by the user do not give."""
+"""The settings that need access to rows, which user-built tasks do not provide."""
 
 
 class Rows(NamedTuple):
@@ -68,12 +68,12 @@ class Rows(NamedTuple):
     own: OwnRanks | None = None
     local_rows_only: bool = False
     nodes: Sequence[int] = ()
-    """The node of each rank, if the tasks keep another order than that of the nodes."""
+    """The node of each rank, if the ranks follow the tasks and the nodes have a different order."""
     notes: Sequence[str] = ()
     has_stored_type: bool = False
-    """Whether the features may still have the type of their file. ``keep_own_rows`` converts them."""
+    """Whether the features may still have the dtype of their file. ``keep_own_rows`` converts them."""
     has_moved_tasks: bool = False
-    """Whether the tasks have left their order for that of the nodes."""
+    """Whether the tasks have been reordered to match the nodes."""
 
 
 class GivenTasks(TaskSettings):
@@ -90,145 +90,151 @@ class GivenTasks(TaskSettings):
 def given_rows(config: Config, tasks: Sequence[Task]) -> Rows:
     """Return placeholder rows for the user's tasks. Raises CompatibilityError if a setting needs real rows."""
     defaults = Config()
-    used = [key for key in _ROW_SETTINGS if getattr(config, key) != getattr(defaults, key)]
-    used += ["poison" for group in config.byzantine if group.poison]
-    if used:
+    row_settings = [key for key in _ROW_SETTINGS if getattr(config, key) != getattr(defaults, key)]
+    row_settings += ["poison" for group in config.byzantine if group.poison]
+    if row_settings:
         raise CompatibilityError(
-            f"{used[0]} needs the rows, and these tasks are built already. Leave it out, or give data in their place."
+            f"{row_settings[0]} needs the rows, and these tasks are built already. Leave it out, or give data in their "
+            f"place."
         )
-    numbers = np.arange(len(tasks))
-    pool = Pool(np.zeros((len(tasks), 0)), np.zeros(len(tasks)), numbers, numbers)
-    return Rows({"data": {"name": "tasks"}, "partition": NATURAL}, pool, [*numbers[:, None]], GivenTasks(tasks), 0, [])
+    task_indices = np.arange(len(tasks))
+    pool = Pool(np.zeros((len(tasks), 0)), np.zeros(len(tasks)), task_indices, task_indices)
+    return Rows(
+        {"data": {"name": "tasks"}, "partition": NATURAL}, pool, [*task_indices[:, None]], GivenTasks(tasks), 0, []
+    )
 
 
 def read_rows(
     config: Config,
     method: Method,
     ranks: int,
-    graph: Callable[[int], Graph],
+    make_graph: Callable[[int], Graph],
     generator: GraphGenerator,
     collective: Collective | None,
     rank_order: str,
 ) -> Rows:
     """Read the rows of this process, assign them to ranks, and choose the loss.
 
-    With ``ranks`` 0 there is a rank for each task, or 8 ranks if the rows are divided in another way. ``graph`` makes
-    the graph of the ``generator`` for a number of ranks. ``collective`` connects the processes of a job.
+    With ``ranks`` 0 there is a rank for each task, or 8 ranks if the rows are divided in another way. ``make_graph``
+    makes the graph of the ``generator`` for a number of ranks. ``collective`` connects the processes of a job.
     """
     data: Data = make("data", config.data)
-    earlier = EarlierRun(config.start_from) if config.start_from and config.preprocessing == "robust" else None
-    source = _adapt(data, config, earlier)
-    seating = Seating(generator, graph, config.seed, data.own or source.own)
-    seats = Seats([])
+    earlier_run = EarlierRun(config.start_from) if config.start_from and config.preprocessing == "robust" else None
+    source = _adapt(data, config, earlier_run)
+    assigner = Seating(generator, make_graph, config.seed, data.own or source.own)
+    assignment = Seats([])
     nodes: list[int] = []
     positions: list[int] = []
 
-    def arrange(names: tuple[str, ...]) -> list[str]:
-        labels = [names[number] for number in chosen(config.tasks, names, len(names))] if config.tasks else [*names]
+    def order_labels(names: tuple[str, ...]) -> list[str]:
+        labels = [names[index] for index in chosen(config.tasks, names, len(names))] if config.tasks else [*names]
         labels = [label for label in labels if not (collective and label in collective.empty_tasks)]
-        order = seating.seat(labels, ranks, None).order
+        order = assigner.seat(labels, ranks, None).order
         if rank_order == "tasks":
             return labels
         positions[:] = order
-        return [labels[number] for number in order]
+        return [labels[index] for index in order]
 
-    def list_links() -> Links:
+    def predict_links() -> Links:
         # A wrong prediction only puts more neighbours into different processes.
-        is_predictable = rank_order == "tasks" and not (seats.order or config.tasks)
-        order = seating.predict_nodes(ranks) if is_predictable else nodes
-        return links_of(renumber(graph(ranks), order) if order else graph(ranks))
+        is_predictable = rank_order == "tasks" and not (assignment.order or config.tasks)
+        order = assigner.predict_nodes(ranks) if is_predictable else nodes
+        return links_of(renumber(make_graph(ranks), order) if order else make_graph(ranks))
 
     def assign_ranks(collective: Collective, rows: Sequence[int]) -> OwnRanks:
-        return OwnRanks(collective, placed(config, rows, list_links, collective))
+        return OwnRanks(collective, placed(config, rows, predict_links, collective))
 
     is_generated = _generates_separately(data, config, ranks)
     if collective and is_generated:
         check_count(cast(Synthetic, data).tasks or ranks, ranks)
     is_separable = (data.splits or is_generated) and _can_read_separately(config)
     # The numbers of rows are unknown until they are read, so all ranks count as equally large.
-    own = assign_ranks(collective, [1] * ranks) if collective and is_separable else None
-    local_rows_only = bool(own and (own.one_each or is_generated or type(data).load_ranks is not Data.load_ranks))
+    own_ranks = assign_ranks(collective, [1] * ranks) if collective and is_separable else None
+    local_rows_only = bool(
+        own_ranks and (own_ranks.one_each or is_generated or type(data).load_ranks is not Data.load_ranks)
+    )
     has_stored_type = False
-    if own and local_rows_only:
+    if own_ranks and local_rows_only:
         if is_generated:
-            pool = cast(Synthetic, data).draw_tasks(own.ranks, ranks, config.seed)
-            own.has_whole_table = True
-            own.assume(ROWS, "")  # Their last bits depend on the processor, so they get a rough hash.
+            pool = cast(Synthetic, data).draw_tasks(own_ranks.ranks, ranks, config.seed)
+            own_ranks.has_whole_table = True
+            # Generated rows differ in their last bits between processors, so they get a rough hash.
+            own_ranks.assume(ROWS, "")
         else:
-            pool = source.load_ranks(own, arrange)
-            seats = seating.seat(pool.labels, len(pool.labels), list_codes(pool)) if pool.labels else seats
-            nodes = seats.nodes  # The rows have been read, and cannot move to other ranks.
+            pool = source.load_ranks(own_ranks, order_labels)
+            assignment = assigner.seat(pool.labels, len(pool.labels), list_codes(pool)) if pool.labels else assignment
+            nodes = assignment.nodes  # The rows have been read, and cannot move to other ranks.
         partition = make("partition", NATURAL)
-        by_task = np.argsort(pool.task, kind="stable")
-        starts = np.searchsorted(pool.task[by_task], np.arange(ranks + 1)).tolist()
+        rows_by_task = np.argsort(pool.task, kind="stable")
+        starts = np.searchsorted(pool.task[rows_by_task], np.arange(ranks + 1)).tolist()
         rows = [np.arange(0)] * ranks
-        for rank in own.ranks:
-            rows[rank] = by_task[starts[rank] : starts[rank + 1]]
+        for rank in own_ranks.ranks:
+            rows[rank] = rows_by_task[starts[rank] : starts[rank + 1]]
         sends_step_count = is_instance_of(method, "dmtl.algorithms.local_steps.fednova_gossip:FedNovaGossip")
-        counts_rows = config.stream or sends_step_count
-        longest = max(own.ask("number of rows", lambda rank: len(rows[rank]), int)) if counts_rows else 0
+        needs_row_count = config.stream or sends_step_count
+        max_rows = max(own_ranks.ask("number of rows", lambda rank: len(rows[rank]), int)) if needs_row_count else 0
     else:
         narrow_source = _keep_stored_type(source, data, config) if collective else None
         has_stored_type = narrow_source is not None
         if collective and collective.delivers and isinstance(source, RTable):
-            whole = source.load_together(collective, ranks or _DEFAULT_RANKS, config.seed)
+            full_pool = source.load_together(collective, ranks or _DEFAULT_RANKS, config.seed)
         else:
-            whole = (narrow_source or source).load(ranks or _DEFAULT_RANKS, config.seed)
-        pool, partition, rows, seats = _divide(whole, data, config, ranks, seating, rank_order != "tasks")
+            full_pool = (narrow_source or source).load(ranks or _DEFAULT_RANKS, config.seed)
+        pool, partition, rows, assignment = _divide(full_pool, data, config, ranks, assigner, rank_order != "tasks")
         if rank_order == "tasks":
-            nodes = seats.nodes
+            nodes = assignment.nodes
         else:
-            positions = seats.order
+            positions = assignment.order
         ranks = len(rows)
-        longest = max(map(len, rows))
-        own = own or (assign_ranks(collective, [*map(len, rows)]) if collective else None)
+        max_rows = max(map(len, rows))
+        own_ranks = own_ranks or (assign_ranks(collective, [*map(len, rows)]) if collective else None)
     has_moved_tasks = positions != sorted(positions)
     if has_moved_tasks and rank_order == "nodes":
         pool = replace(pool, positions=tuple(positions))
-    if not seats.order:
+    if not assignment.order:
         check_unnamed(generator)
-    pool = earlier.match_images(earlier.order_features(pool)) if earlier else pool
+    pool = earlier_run.match_images(earlier_run.order_features(pool)) if earlier_run else pool
     task = make("task", config.task or {"name": _default_loss(pool)})
     check_support(describe("task", task)["name"], task, pool, bool(config.stream))
     if is_sparse(pool.x) and (reason := _find_dense_component(config, task, method)):
         pool = replace(pool, x=dense(pool.x, reason))
     components = {"data": data, "partition": partition, "task": task}
     settings = {kind: explicit(kind, component, getattr(config, kind)) for kind, component in components.items()}
-    warnings = [*seats.warnings]
+    warnings = [*assignment.warnings]
     if config.test:
-        local = own if local_rows_only else None
-        untested = _warn_of_untested_ranks(pool, rows, local, settings["partition"] == NATURAL)
-        warnings += untested if config.test_set == "own" else []
-        warnings += _warn_of_unlearnt_classes(pool, rows, local)
+        local_ranks = own_ranks if local_rows_only else None
+        untested_warnings = _warn_of_untested_ranks(pool, rows, local_ranks, settings["partition"] == NATURAL)
+        warnings += untested_warnings if config.test_set == "own" else []
+        warnings += _warn_of_unlearnt_classes(pool, rows, local_ranks)
     return Rows(
         {**settings},
         pool,
         rows,
         task,
-        longest,
+        max_rows,
         warnings,
-        own,
+        own_ranks,
         local_rows_only,
         nodes,
-        seats.notes,
+        assignment.notes,
         has_stored_type,
         has_moved_tasks,
     )
 
 
-def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
-    """Return the source with what the run knows of it: the schema of an earlier run, or the loss."""
+def _adapt(data: Data, config: Config, earlier_run: EarlierRun | None) -> Data:
+    """Return the data source, adapted to the schema of an earlier run or to the loss of this run."""
     if is_instance_of(data, "dmtl.data._images.sources:Images") or is_instance_of(data, "dmtl.data.samples:Samples"):
         return _adapt_images(data, config)
     if not is_instance_of(data, _FILE):
         return data
     from dmtl.data.file import File, continue_schema, read_for_loss  # It loads the readers of all formats.
 
-    # A subclass that loads rows in a way of its own keeps that way.
+    # A subclass that overrides the loading of rows is left unchanged.
     if not (isinstance(data, File) and (type(data).load, type(data).load_ranks) == (File.load, File.load_ranks)):
         return data
-    if earlier and earlier.schema and data.reading.rules.has_schema:
-        return continue_schema(data, earlier.schema, earlier.classes)
+    if earlier_run and earlier_run.schema and data.reading.rules.has_schema:
+        return continue_schema(data, earlier_run.schema, earlier_run.classes)
     if not config.task:
         return data
     from dmtl.data._images.targets import name_loss
@@ -238,6 +244,7 @@ def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
 
 
 def _adapt_images(data: Data, config: Config) -> Data:
+    """Return a built-in source of images or samples, adapted to the loss. A subclass is returned unchanged."""
     from dmtl.data._images.sources import Images, read_images_for  # Runs on other data need not load these readers.
     from dmtl.data._images.targets import name_loss
     from dmtl.data.samples import Samples, read_samples_for
@@ -248,8 +255,8 @@ def _adapt_images(data: Data, config: Config) -> Data:
 
 
 def _keep_stored_type(source: Data, data: Data, config: Config) -> Data | None:
-    """Return a source that saves memory until the rows are divided, if there is one."""
-    # A partition of the user's own may compute with the features.
+    """Return a source that keeps the file's dtype to save memory until the rows are divided, or None."""
+    # A user-defined partition may compute with the features, and so needs double precision.
     is_built_in = type(make("partition", config.partition or NATURAL)).__module__.startswith("dmtl.")
     if not (is_built_in and is_instance_of(data, _FILE)):
         return None
@@ -259,9 +266,13 @@ def _keep_stored_type(source: Data, data: Data, config: Config) -> Data | None:
 
 
 def _divide(
-    pool: Pool, data: Data, config: Config, ranks: int, seating: Seating, moves_tasks: bool
+    pool: Pool, data: Data, config: Config, ranks: int, assigner: Seating, moves_tasks: bool
 ) -> tuple[Pool, Partition, list[NDArray[np.int64]], Seats]:
-    """Return the chosen tasks in the order of the ranks, the partition, the rows of each rank, and the seats."""
+    """Select the requested tasks, and divide their rows among the ranks.
+
+    Returns the pool, the partition, the row indices of each rank, and the assignment of tasks to nodes. With
+    ``moves_tasks``, the tasks of the pool are reordered to match the nodes.
+    """
     pool = choose_tasks(pool, config.tasks) if config.tasks else pool
     if pool.undivided and not config.partition:
         raise ConfigError(pool.undivided)
@@ -269,15 +280,15 @@ def _divide(
     if is_instance_of(data, _FILE) and len(pool.labels) == 1 and not config.partition and ranks != 1:
         spec, note = _partition_single_task(pool, config, ranks)
         pool = replace(pool, notes=(note, *pool.notes))
-    seats = Seats([])
+    assignment = Seats([])
     if spec == NATURAL:
         ranks = ranks or pool.task_count
         if pool.labels and not getattr(data, "by_type", False):
-            seats = seating.seat(pool.labels, ranks, list_codes(pool))
-            pool = reordered(pool, seats.order) if moves_tasks else pool
+            assignment = assigner.seat(pool.labels, ranks, list_codes(pool))
+            pool = reordered(pool, assignment.order) if moves_tasks else pool
         check_count(pool.task_count, ranks)
     partition = make("partition", spec)
-    return pool, partition, partition.assign(pool, ranks or _DEFAULT_RANKS, config.seed), seats
+    return pool, partition, partition.assign(pool, ranks or _DEFAULT_RANKS, config.seed), assignment
 
 
 def _partition_single_task(pool: Pool, config: Config, ranks: int) -> tuple[Spec, str]:
@@ -287,8 +298,8 @@ def _partition_single_task(pool: Pool, config: Config, ranks: int) -> tuple[Spec
     """
     subject = f"the data have one task, {pool.labels[0]!r}"
     # Test rows can be drawn only on a rank with two groups of rows.
-    needed = _DEFAULT_RANKS + 1 if config.test and pool.test is None else _DEFAULT_RANKS
-    if not ranks and len(np.unique(pool.group)) < needed:
+    min_groups = _DEFAULT_RANKS + 1 if config.test and pool.test is None else _DEFAULT_RANKS
+    if not ranks and len(np.unique(pool.group)) < min_groups:
         return NATURAL, f"{subject}, with too few rows to divide, so one rank learns alone"
     return {"name": "iid"}, (
         f"{subject}, whose rows are divided at random among {ranks or _DEFAULT_RANKS} ranks; for one model of "
@@ -322,19 +333,19 @@ def _generates_separately(data: Data, config: Config, ranks: int) -> bool:
 
 
 def _can_read_separately(config: Config) -> bool:
-    """Return whether the settings let each process do with its own rows."""
+    """Return whether the settings allow each process to read only its own rows."""
     attacks = [optional("attack", group.attack) for group in config.byzantine]
     poisons = [optional("poison", group.poison) for group in config.byzantine]
     if config.test_set == "common":
         return False
     # An omniscient attack, or a poison that copies another rank's rows, needs all rows in its process.
-    omniscient = any(isinstance(part, Omniscient) for attack in attacks if attack for part in parts(attack))
-    copying = any(type(poison).source is not Poison.source for poison in poisons if poison)
-    return config.partition in (None, NATURAL) and not (omniscient or copying)
+    is_omniscient = any(isinstance(part, Omniscient) for attack in attacks if attack for part in parts(attack))
+    copies_rows = any(type(poison).source is not Poison.source for poison in poisons if poison)
+    return config.partition in (None, NATURAL) and not (is_omniscient or copies_rows)
 
 
 def _warn_of_untested_ranks(
-    pool: Pool, rows: list[NDArray[np.int64]], own: OwnRanks | None, natural: bool
+    pool: Pool, rows: list[NDArray[np.int64]], own_ranks: OwnRanks | None, is_natural: bool
 ) -> list[str]:
     """Return a warning that names the ranks without test rows; raise ConfigError if no rank has any."""
 
@@ -344,34 +355,43 @@ def _warn_of_untested_ranks(
         groups = pool.group[rows[rank]]
         return bool((groups != groups[:1]).any())
 
-    tested = own.ask("test rows", has_test_rows, bool) if own else [*map(has_test_rows, range(len(rows)))]
-    untested = [rank for rank, has_rows in enumerate(tested) if not has_rows]
-    if len(untested) == len(rows):
+    test_flags = (
+        own_ranks.ask("test rows", has_test_rows, bool) if own_ranks else [*map(has_test_rows, range(len(rows)))]
+    )
+    untested_ranks = [rank for rank, has_rows in enumerate(test_flags) if not has_rows]
+    if len(untested_ranks) == len(rows):
         raise ConfigError("no rank has rows to test on. Give more groups of rows, or train on all rows: --test 0.")
-    names = list_names(pool.labels[rank] if natural and pool.labels else f"rank {rank}" for rank in untested)
-    return [f"tasks without rows to test on are trained, and are in no test error: {names}."] if untested else []
+    names = list_names(pool.labels[rank] if is_natural and pool.labels else f"rank {rank}" for rank in untested_ranks)
+    return [f"tasks without rows to test on are trained, and are in no test error: {names}."] if untested_ranks else []
 
 
-def _warn_of_unlearnt_classes(pool: Pool, rows: list[NDArray[np.int64]], own: OwnRanks | None) -> list[str]:
+def _warn_of_unlearnt_classes(pool: Pool, rows: list[NDArray[np.int64]], own_ranks: OwnRanks | None) -> list[str]:
     """Return a warning for each class that occurs in test rows and in no training rows.
 
-    With ``own``, the pool has only the rows of these ranks, and the other processes are asked for their classes.
+    If ``own_ranks`` is given, the pool has only the rows of these ranks, and the other processes are asked for their
+    classes.
     """
-    if (test := pool.test) is None or not pool.classes:
+    if (is_test := pool.test) is None or not pool.classes:
         return []
 
-    def classes(rank: int) -> tuple[list[int], list[int]]:
+    def list_classes(rank: int) -> tuple[list[int], list[int]]:
         if len(rows[rank]) < pool.min_count:
             return [], []
         y = pool.y[rows[rank]].astype(np.int64)
-        tested = test[rows[rank]]
-        return np.unique(y[~tested]).tolist(), np.unique(y[tested]).tolist()
+        is_test_row = is_test[rows[rank]]
+        return np.unique(y[~is_test_row]).tolist(), np.unique(y[is_test_row]).tolist()
 
-    by_rank = own.ask("classes", classes, tuple[list[int], list[int]]) if own else [*map(classes, range(len(rows)))]
+    classes_by_rank = (
+        own_ranks.ask("classes", list_classes, tuple[list[int], list[int]])
+        if own_ranks
+        else [*map(list_classes, range(len(rows)))]
+    )
     warnings = list[str]()
-    for kind in sorted(set(range(pool.classes)).difference(*(learnt for learnt, _ in by_rank))):
-        if ranks := sum(kind in tested for _, tested in by_rank):
-            name = pool.kinds[kind] if pool.kinds else str(kind)
-            rank_count = "1 rank" if ranks == 1 else f"{ranks} ranks"
+    for class_index in sorted(
+        set(range(pool.classes)).difference(*(training_classes for training_classes, _ in classes_by_rank))
+    ):
+        if affected_count := sum(class_index in test_classes for _, test_classes in classes_by_rank):
+            name = pool.kinds[class_index] if pool.kinds else str(class_index)
+            rank_count = "1 rank" if affected_count == 1 else f"{affected_count} ranks"
             warnings.append(f"class {name!r} is in the test rows of {rank_count} and in nobody's training rows.")
     return warnings

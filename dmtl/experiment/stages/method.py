@@ -23,43 +23,54 @@ HELD_OUT = 0.3
 """The fraction of training groups held out for a screen that validates models, if the user holds out none."""
 
 
-def decide_held_out(settings: Settings, method: Method, screen: Screen, situation: Situation) -> Settings:
+def decide_held_out(log: Settings, method: Method, screen: Screen, facts: Situation) -> Settings:
     """Decide the folds of ``--tune``, and the share of the training rows on which models are validated."""
-    config = settings.config
+    config = log.config
     if config.tune:
         from dmtl.experiment._tuning_folds import choose_folds  # It loads most penalties.
 
-        folds = choose_folds(config, method, situation.info, bool(situation.network.byzantine), screen)
-        settings = settings.record([folds])
+        folds = choose_folds(config, method, facts.info, bool(facts.network.byzantine), screen)
+        log = log.record([folds])
     elif config.tune_folds:
-        settings = settings.decide("tune_folds", None, "the run tunes nothing.")
+        log = log.decide("tune_folds", None, "the run tunes nothing.")
     if config.held_out:
-        return settings
-    if situation.tasks:
-        if situation.can_hold_out:  # The share itself has no effect on tasks that bring their own held-out rows.
-            return settings.spell_out(held_out=HELD_OUT)
+        return log
+    if facts.tasks:
+        if facts.can_hold_out:  # The share itself has no effect on tasks that bring their own held-out rows.
+            return log.spell_out(held_out=HELD_OUT)
     elif make("screen", config.screen[-1]).needs_held_out and (
-        not situation.rules.follows_method or asks_screen(method, situation.info)
+        not facts.rules.follows_method or asks_screen(method, facts.info)
     ):
-        return settings.decide("held_out", HELD_OUT, f"{config.screen[-1]['name']!r} judges models on held-out rows.")
+        return log.decide("held_out", HELD_OUT, f"{config.screen[-1]['name']!r} judges models on held-out rows.")
     elif method.holds_out:
-        return settings.decide("held_out", HELD_OUT, f"{config.algorithm['name']!r} judges models on held-out rows.")
-    if config.tune and (settings.config.tune_folds or 1) == 1:
-        return settings.decide("held_out", TUNED_ON, "--tune compares its trials on held-out rows.")
-    return settings
+        return log.decide("held_out", HELD_OUT, f"{config.algorithm['name']!r} judges models on held-out rows.")
+    if config.tune and (log.config.tune_folds or 1) == 1:
+        return log.decide("held_out", TUNED_ON, "--tune compares its trials on held-out rows.")
+    return log
 
 
-def check_method(settings: Settings, method: Method, bound: Method, screen: Screen, situation: Situation) -> list[str]:
-    """Return the warnings about a method, which is also given ``bound`` to the graph, or raise CompatibilityError."""
-    config = settings.config
-    _, topology, changing, compressor, conditions, byzantine, _ = situation.network
+def check_method(log: Settings, method: Method, bound_method: Method, screen: Screen, facts: Situation) -> list[str]:
+    """Return the warnings about a method, or raise CompatibilityError if it cannot run.
+
+    ``bound_method`` is the same method, bound to the graph.
+    """
+    config = log.config
+    _, topology, changing, compressor, conditions, byzantine, _ = facts.network
     warnings = check_run(
-        bound, screen, topology, conditions, changing, compressor, byzantine, config, has_auto_screen(settings.request)
+        bound_method,
+        screen,
+        topology,
+        conditions,
+        changing,
+        compressor,
+        byzantine,
+        config,
+        has_auto_screen(log.request),
     )
     warnings += warn_of_powerless(method, byzantine)
-    warnings += warn_of_ignored_batches(method, config, situation.tasks)
-    if unfinished := describe_unfinished(method, config):
-        warnings.append(unfinished)
+    warnings += warn_of_ignored_batches(method, config, facts.tasks)
+    if unfinished_warning := describe_unfinished(method, config):
+        warnings.append(unfinished_warning)
     return warnings
 
 

@@ -43,14 +43,14 @@ class Byzantine(NamedTuple):
 
 
 class Sites(NamedTuple):
-    """What the placement of Byzantine ranks needs to know of the tasks; see ``Pool`` for the fields."""
+    """The names and positions of the tasks, by which Byzantine ranks are placed; see ``Pool`` for the fields."""
 
     labels: Sequence[str] = ()
     positions: Sequence[int] = ()
 
 
 class Network(NamedTuple):
-    """The result of this stage. ``Plan`` describes the fields."""
+    """The result of the network stage. ``Plan`` describes the fields."""
 
     config: Config
     """The configuration, with the defaults of this stage filled in."""
@@ -63,7 +63,7 @@ class Network(NamedTuple):
 
     @property
     def plain_links(self) -> bool:
-        """Whether the links are plain, as ``Method.for_links`` defines it."""
+        """Whether all links go both ways, are active in every round, and have no coarse compressor."""
         return has_plain_links(self.topology, self.changing is not None, self.compressor)
 
 
@@ -77,7 +77,7 @@ def network_on(graph: Graph, generator: GraphGenerator, config: Config, sites: S
     """Build the network on a ``graph`` that ``generator`` has produced."""
     weights = suited(config.weights, graph)
     topology = weighted(graph, weights)
-    varying = optional("time-varying", config.time_varying) or generator.time_varying
+    link_schedule = optional("time-varying", config.time_varying) or generator.time_varying
     compressor = optional("compressor", config.compressor)
     groups: list[ByzantineGroup] = []
     byzantine: dict[int, Byzantine] = {}
@@ -91,15 +91,19 @@ def network_on(graph: Graph, generator: GraphGenerator, config: Config, sites: S
         ranks=topology.size,
         topology=_describe_graph(generator, topology.size, config),
         weights=weights,
-        time_varying=explicit("time-varying", varying),
+        time_varying=explicit("time-varying", link_schedule),
         compressor=explicit("compressor", compressor),
         byzantine=groups,
     )
-    # The releases before that format filled no places, so their runs lacked none for inactive links either.
+    # Earlier releases did not fill the slots of missing messages, so an inactive link never counts as missing there.
     is_missing = config.inactive_links == "missing" and true_format(config) >= FIRST_FORMAT_WITH_FILLED_PLACES
-    changing = ChangingGraph(graph, weights, varying, config.seed, inactive_is_missing=is_missing) if varying else None
+    changing_graph = (
+        ChangingGraph(graph, weights, link_schedule, config.seed, inactive_is_missing=is_missing)
+        if link_schedule
+        else None
+    )
     warnings = _warn_of_edge_weights(graph, weights) + _warn_of_degenerate_lattice(config.topology, topology)
-    return Network(config, topology, changing, compressor, _parse_conditions(config), byzantine, warnings)
+    return Network(config, topology, changing_graph, compressor, _parse_conditions(config), byzantine, warnings)
 
 
 def _describe_graph(generator: GraphGenerator, ranks: int, config: Config) -> Spec | None:
@@ -126,8 +130,8 @@ def graph_of(generator: GraphGenerator, ranks: int, config: Config) -> Graph:
         return generator.links(ranks)
     graph = generator.graph(ranks, config.seed)
     if generator.graph_file:
-        fix = "If its links go both ways, give directed=false." if graph.is_directed() else "Add links to the file."
-        check_connected(graph, f"'file:{generator.graph_file}'", fix)
+        remedy = "If its links go both ways, give directed=false." if graph.is_directed() else "Add links to the file."
+        check_connected(graph, f"'file:{generator.graph_file}'", remedy)
     if isinstance(generator, GivenGraph):
         check_connected(graph, "the graph", "Add links between them.")
     check_connected(graph, f"topology {config.topology['name']!r}")
@@ -138,8 +142,8 @@ def broadcast_links(generator: GraphGenerator, ranks: int, config: Config, colle
     """Let two processes generate the graph and share its links, so that the others need not import networkx.
 
     The call is collective. It returns None if every process has to generate the graph itself: because a simple rule
-    defines it, because it has names or weights that a list of links would lose, or because it is invalid and all must
-    report that.
+    defines the graph, because the graph has names or weights that a list of links would lose, or because it is invalid
+    and all processes must report the error.
     """
     if isinstance(generator, RuleGraph):
         return None
@@ -163,19 +167,19 @@ def broadcast_links(generator: GraphGenerator, ranks: int, config: Config, colle
 
 
 def _warn_of_degenerate_lattice(spec: Spec, topology: Topology) -> list[str]:
-    """Warn if the shape of a torus or a grid was left open, and no rank has more than two neighbours."""
+    """Return a warning if the user has not set the shape of a torus or grid, and no rank has over two neighbours."""
     degrees = topology.mixing.links.degree
     if spec["name"] not in ("torus", "grid") or spec.get("shape") or topology.size < 3 or degrees.max() > 2:
         return []
     ranks = topology.size
     cause = f"{ranks} is prime" if ranks != 4 else "its sides are 2"
     remedy = "For four neighbours, use random-regular:d=4." if ranks > 4 else "For more neighbours, use complete."
-    actual = "ring" if degrees.min() == 2 else "path"
-    return [mark(Kind.DEGENERATE, f"a {spec['name']} of {ranks} ranks is a {actual}, because {cause}. {remedy}")]
+    actual_shape = "ring" if degrees.min() == 2 else "path"
+    return [mark(Kind.DEGENERATE, f"a {spec['name']} of {ranks} ranks is a {actual_shape}, because {cause}. {remedy}")]
 
 
 def _warn_of_edge_weights(graph: Graph, weights: str) -> list[str]:
-    """Warn if the edge weights probably mean something else than couplings: mixing weights, or counts."""
+    """Return a warning if a column of weights is unused, or the edge weights seem to be mixing weights or counts."""
     if isinstance(graph, Links):
         return []
     if column := graph.graph.get("unused_column"):
@@ -189,12 +193,12 @@ def _warn_of_edge_weights(graph: Graph, weights: str) -> list[str]:
             f"in 'laplacian', and the mixing weights are {weights!r}. To mix with your matrix, give "
             f"--weights FILE.py:FUNCTION, a function of the graph that returns it."
         ]
-    largest = max((weight for _, _, weight in graph.edges(data="weight", default=1.0)), default=1.0)
-    if largest <= HEAVY:
+    max_weight = max((weight for _, _, weight in graph.edges(data="weight", default=1.0)), default=1.0)
+    if max_weight <= HEAVY:
         return []
     return [
-        f"the graph has links of weight {largest:.3g}, which couple tasks that strongly. If they are times or counts, "
-        f"ignore them: file:PATH,weighted=false."
+        f"the graph has links of weight {max_weight:.3g}, which couple tasks that strongly. If they are times or "
+        f"counts, ignore them: file:PATH,weighted=false."
     ]
 
 
@@ -212,31 +216,36 @@ def _parse_conditions(config: Config) -> Conditions:
 
 
 def _place_byzantine(groups: list[ByzantineGroup], links: Links, seed: int, sites: Sites) -> list[ByzantineGroup]:
-    """Give each group of Byzantine ranks its members: those that it names, and ``count`` more. The seed breaks ties."""
-    ranks = links.size
-    taken: set[int] = set()
-    named = [find_ranks(group.ranks, sites.labels) for group in groups]
-    for group, members in zip(groups, named, strict=True):
-        for given, rank in zip(group.ranks, members, strict=True):
-            if isinstance(given, str) and rank in taken:
-                raise ConfigError(f"byzantine names the task {given!r} twice. Name it once.")
-            if not 0 <= rank < ranks or rank in taken:
-                raise ConfigError(f"byzantine rank {rank}: it must be one of 0 .. {ranks - 1}, named once.")
-            taken.add(rank)
-    placed = []
-    order = [int(rank) for rank in stream(seed, Purpose.PLACEMENT).permutation(ranks)]
+    """Return the Byzantine groups with their ranks filled in: the named ranks, and ``count`` further ones.
+
+    The seed decides random placements and breaks ties.
+    """
+    rank_count = links.size
+    taken_ranks: set[int] = set()
+    named_ranks = [find_ranks(group.ranks, sites.labels) for group in groups]
+    for group, members in zip(groups, named_ranks, strict=True):
+        for member, rank in zip(group.ranks, members, strict=True):
+            if isinstance(member, str) and rank in taken_ranks:
+                raise ConfigError(f"byzantine names the task {member!r} twice. Name it once.")
+            if not 0 <= rank < rank_count or rank in taken_ranks:
+                raise ConfigError(f"byzantine rank {rank}: it must be one of 0 .. {rank_count - 1}, named once.")
+            taken_ranks.add(rank)
+    placed_groups = []
+    order = [int(rank) for rank in stream(seed, Purpose.PLACEMENT).permutation(rank_count)]
     if sites.positions:
         order = np.argsort(sites.positions)[order].tolist()
-    for group, members in zip(groups, named, strict=True):
-        free = [rank for rank in order if rank not in taken]
-        wanted = parse_count(group.count)
-        count = wanted.resolve(ranks)
-        if not 0 <= count <= len(free):
-            raise ConfigError(f"byzantine is {group.count}, but only {len(free)} of the {ranks} ranks are left.")
-        if wanted.placement == "hubs":
-            receivers = links.reversed().degree
-            free.sort(key=lambda rank: -receivers[rank])
-        drawn = find_worst_cut(links, count, free) if wanted.placement == "cut" else free[:count]
-        taken.update(drawn)
-        placed.append(replace(group, count=0, ranks=tuple(sorted({*members, *drawn}))))
-    return placed
+    for group, members in zip(groups, named_ranks, strict=True):
+        free_ranks = [rank for rank in order if rank not in taken_ranks]
+        request = parse_count(group.count)
+        count = request.resolve(rank_count)
+        if not 0 <= count <= len(free_ranks):
+            raise ConfigError(
+                f"byzantine is {group.count}, but only {len(free_ranks)} of the {rank_count} ranks are left."
+            )
+        if request.placement == "hubs":
+            out_degrees = links.reversed().degree
+            free_ranks.sort(key=lambda rank: -out_degrees[rank])
+        drawn_ranks = find_worst_cut(links, count, free_ranks) if request.placement == "cut" else free_ranks[:count]
+        taken_ranks.update(drawn_ranks)
+        placed_groups.append(replace(group, count=0, ranks=tuple(sorted({*members, *drawn_ranks}))))
+    return placed_groups
