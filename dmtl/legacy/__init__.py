@@ -4,26 +4,27 @@ Theory of operation
 -------------------
 A program that was written against a release keeps working, and each use of a former name warns and names its successor.
 Adapters translate once, where the user's code enters: at an import, a name of ``dmtl``, a component given by its path,
-a command. ``core/`` imports none of them, and a round of present components runs through none.
+a command. ``core/`` imports none of them, and a round with only present components does not pass through any adapter.
 
-``paths`` and ``drivers``: import paths. ``_names``: contents of modules. ``members`` and ``nodes``: members of classes.
-``components`` and ``tasks``: abilities that a class has by the names of its members. ``calls``: arguments of functions.
-``keys``: JSON output. ``commands``: flags. ``_defence_rules``: the earlier choices of ``--screen auto``.
-``_unrecorded_plans``: what the stored settings of earlier formats do not say about their plan.
+``paths`` and ``drivers`` adapt import paths, and ``_names`` the contents of modules. ``members`` and ``nodes`` adapt
+the members of classes. ``components`` and ``tasks`` adapt classes whose abilities follow from the names of their
+members. ``calls`` adapts the arguments of functions, ``keys`` the JSON output, and ``commands`` the flags.
+``_defence_rules`` holds the earlier choices of ``--screen auto``. ``_unrecorded_plans`` estimates the planning
+decisions that earlier formats did not store.
 
-``import dmtl`` loads this module, ``paths``, ``_names``, ``members`` and ``calls``, so they import heavy modules
+``import dmtl`` loads this module, ``paths``, ``_names``, ``members`` and ``calls``, so these import heavy modules only
 inside functions.
 
-A change of something that was released needs the following.
+Each change to a released interface needs the following step.
 
-* If a module moves: one line in ``MOVED`` of ``dmtl/legacy/paths.py``.
-* If a class or function gets another name in its module: one line in ``FORMER_NAMES`` of ``dmtl/legacy/_names.py``.
-* If a member of a class gets another name: one line in ``RENAMED`` of ``dmtl/legacy/members.py``.
-* If a setting or a keyword of a class gets another name: ``@former_keywords(old="new")`` above the class.
-* If a key of JSON output gets another name: one line in ``dmtl/legacy/keys.py``.
-* If a component gains a setting: put it last, with a default.
-* If a change gives other models: a setting whose value for earlier formats, in ``dmtl/formats/``, is the former
-  behaviour.
+* If a module moves, add a line to ``MOVED`` of ``dmtl/legacy/paths.py``.
+* If a class or function gets another name in its module, add a line to ``FORMER_NAMES`` of ``dmtl/legacy/_names.py``.
+* If a member of a class gets another name, add a line to ``RENAMED`` of ``dmtl/legacy/members.py``.
+* If a setting or a keyword of a class gets another name, put ``@former_keywords(old="new")`` above the class.
+* If a key of JSON output gets another name, add a line to ``dmtl/legacy/keys.py``.
+* If a component gains a setting, put it last, with a default.
+* If a change leads to other models, add a setting that can select the former behaviour, and let ``dmtl/formats/``
+  select it for earlier formats.
 """
 
 from __future__ import annotations
@@ -43,14 +44,14 @@ class FormerInterfaceWarning(DeprecationWarning):
     """A program uses the interface of an earlier release."""
 
 
-def warn(former: str, successor: str) -> None:
-    """Warn of a former usage, at the nearest line outside dmtl and the import system."""
+def warn(former_usage: str, successor: str) -> None:
+    """Warn that ``former_usage`` is deprecated, and attribute the warning to the nearest line of the user's code."""
     frame = sys._getframe()
     while frame.f_back and str(frame.f_globals.get("__name__")).partition(".")[0] in _INSIDE:
         frame = frame.f_back
     namespace = frame.f_globals
     warnings.warn_explicit(
-        f"{former} is deprecated. Use {successor}.",
+        f"{former_usage} is deprecated. Use {successor}.",
         FormerInterfaceWarning,
         frame.f_code.co_filename,
         frame.f_lineno,
@@ -62,48 +63,54 @@ def warn(former: str, successor: str) -> None:
 _INSIDE = ("dmtl", "importlib", "_frozen_importlib", "_frozen_importlib_external")
 
 
-def alias(former: str, successor: str, get: Callable[[Any], Any]) -> property:
-    """Return a former attribute, whose value ``get`` takes from the object."""
+def alias(former_name: str, successor: str, getter: Callable[[Any], Any]) -> property:
+    """Return a property for a former attribute, which warns and then returns ``getter(self)``."""
 
     def read(self: Any) -> Any:
-        warn(former, successor)
-        return get(self)
+        warn(former_name, successor)
+        return getter(self)
 
     return property(read, doc=f"Deprecated: use {successor}.")
 
 
-def takes(function: Any, arguments: int) -> bool:
-    """Return whether something can be called with that many arguments."""
+def takes(function: Any, argument_count: int) -> bool:
+    """Return whether ``function`` can be called with this number of positional arguments."""
     from inspect import signature
 
     try:
-        signature(function).bind(*[None] * arguments)
+        signature(function).bind(*[None] * argument_count)
     except TypeError:
         return False
-    except ValueError:  # a function of C need not tell
+    except ValueError:  # A function that is written in C may have no signature.
         return True
     return True
 
 
-def renamed(given: dict[str, Any], successors: dict[str, str], owner: str) -> dict[str, Any]:
-    """Return keywords under their present names; one given under both names is left to be refused."""
-    used = {key: new for key, new in successors.items() if key in given and new not in given}
-    for key, new in used.items():
-        warn(f"{key!r} of {owner}", repr(new))
-    return {used.get(key, key): value for key, value in given.items()}
+def renamed(keywords: dict[str, Any], successors: dict[str, str], owner: str) -> dict[str, Any]:
+    """Return the keywords under their present names, and warn of each former name.
+
+    A keyword that is given under both names is left unchanged, so that the callee refuses it.
+    """
+    renames = {key: new_key for key, new_key in successors.items() if key in keywords and new_key not in keywords}
+    for key, new_key in renames.items():
+        warn(f"{key!r} of {owner}", repr(new_key))
+    return {renames.get(key, key): value for key, value in keywords.items()}
 
 
 def former_keywords(**successors: str) -> Callable[[T], T]:
-    """Let a class take keywords by their former names; for a component they are settings as well."""
+    """Return a decorator that lets a class accept keywords by their former names.
 
-    def extend(cls: Any) -> Any:
-        present = cls.__init__
+    For a component, the former names also work as settings in a spec.
+    """
 
-        @wraps(present)
+    def decorate(cls: Any) -> Any:
+        original_init = cls.__init__
+
+        @wraps(original_init)
         def initialise(self: Any, *arguments: Any, **keywords: Any) -> None:
-            present(self, *arguments, **renamed(keywords, successors, cls.__name__))
+            original_init(self, *arguments, **renamed(keywords, successors, cls.__name__))
 
         cls.__init__, cls._former_keywords = initialise, successors
         return cls
 
-    return extend
+    return decorate

@@ -1,6 +1,6 @@
 """The rules of the defence for settings of earlier formats, with which a stored study continues as it began.
 
-Each class overrides what the next format has changed.
+Each class restores the rules that the next format changed.
 """
 
 from __future__ import annotations
@@ -67,6 +67,6 @@ class _Format6(_Format7):
 _EARLIER_RULES = {6: _Format6, 7: _Format7, 8: _Format8, 9: _Format9}
 
 
-def choose_rules(number: int) -> DefenceRules:
-    """Return the rules for settings of a format."""
-    return _EARLIER_RULES.get(max(number, min(_EARLIER_RULES)), DefenceRules)()
+def choose_rules(format_version: int) -> DefenceRules:
+    """Return the defence rules for settings of this format version."""
+    return _EARLIER_RULES.get(max(format_version, min(_EARLIER_RULES)), DefenceRules)()

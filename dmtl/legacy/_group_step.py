@@ -1,4 +1,4 @@
-"""The last step by groups with which runs of format 9 end."""
+"""The final personalisation step by groups of neighbours, in the form that runs of format 9 use."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ __all__ = ["choose_group_step"]
 
 
 class _Format9(GroupStep):
-    """It judges each first model without regard to the others, and has the group's last models as a third centre."""
+    """A step that judges each neighbour's first model by itself, with the group's last models as a third centre."""
 
     ties_level = False
 
-    def find_echoes(self, own: OwnRows, first_slopes: Block, last_slopes: Block) -> Mask:
-        return compute_misfits(own, first_slopes) <= compute_echo_limit(own)
+    def find_echoes(self, own_rows: OwnRows, first_slopes: Block, last_slopes: Block) -> Mask:
+        return compute_misfits(own_rows, first_slopes) <= compute_echo_limit(own_rows)
 
     def weigh_centres(self, group_weights: Vec, equal_weights: Vec, selection_cost: float) -> tuple[Mat, Vec]:
         prior = np.exp([-selection_cost, -selection_cost, 0]) / 3
         return np.array([group_weights, group_weights, equal_weights]), prior
 
-    def estimate_spread(self, own: OwnRows, slopes: Vec, distances: Vec) -> float:
-        return min(own.alone.uncertainty, float(slopes @ slopes))
+    def estimate_spread(self, own_rows: OwnRows, slopes: Vec, distances: Vec) -> float:
+        return min(own_rows.alone.uncertainty, float(slopes @ slopes))
 
 
-def choose_group_step(number: int) -> GroupStep:
-    """Return the last step by groups for settings of a format."""
-    return _Format9() if number <= 9 else GroupStep()
+def choose_group_step(format_version: int) -> GroupStep:
+    """Return the personalisation step by groups for settings of this format version."""
+    return _Format9() if format_version <= 9 else GroupStep()

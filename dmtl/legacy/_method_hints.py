@@ -51,15 +51,15 @@ class _Hint:
     def __get__(self, method: Any, owner: type) -> Any:
         if method is not None:  # Tools such as ``dataclasses`` and ``help`` read every attribute of a class.
             warn(f"Method.{self._name}", "a table in your own tests")
-        built_in = (base.__name__ for base in owner.__mro__ if base.__module__.startswith("dmtl."))
-        value = next((self._values[name] for name in built_in if name in self._values), self._default)
+        built_in_names = (base.__name__ for base in owner.__mro__ if base.__module__.startswith("dmtl."))
+        value = next((self._values[name] for name in built_in_names if name in self._values), self._default)
         if not callable(value):
             return value
         return value(method) if method is not None or value is _no_penalty else self
 
 
 def add_hints(method_class: Any) -> None:
-    """Give ``Method`` its former members."""
+    """Add the former members ``unpenalised``, ``sublinear`` and ``uses_rank_numbers`` to the class ``Method``."""
     method_class.unpenalised = _Hint("unpenalised", _UNPENALISED, {})
     method_class.sublinear = _Hint("sublinear", _SUBLINEAR, False)
     method_class.uses_rank_numbers = _Hint("uses_rank_numbers", _USES_RANK_NUMBERS, False)

@@ -156,11 +156,11 @@ FORMER_NAMES = {
     "tasks": {"PIECES": "COMPONENTS"},
     "tasks.rows": {"_WeightedPart": "WeightedPart"},
 }
-"""present path without ``dmtl.`` -> former name -> successor"""
+"""For each present module path without ``dmtl.``, a mapping from former names to their successors."""
 
 
 class FormerNamesLoader:
-    """Creates a module that knows its former names, and leaves everything else to the module's own loader."""
+    """A loader that creates a module with its former names, and delegates everything else to the original loader."""
 
     def __init__(self, loader: Any) -> None:
         self._loader = loader

@@ -18,24 +18,29 @@ __all__ = ["could_personalise", "may_come_from_auto"]
 def may_come_from_auto(config: Config) -> bool:
     """Return whether tuned settings of an earlier format may be those that a run of ``--screen auto`` has stored.
 
-    Such a run no longer says ``auto``, and is known only by the settings that a plan fills in.
+    The stored settings no longer contain ``auto``, so such a run is recognised only by the settings that a plan fills
+    in.
     """
     is_filled_in = bool(config.rounds and config.tune_folds and config.eval_every)
     return is_filled_in and true_format(config) < FIRST_FORMAT_WITH_PLANNING
 
 
-def could_personalise(stored: Mapping[str, Any]) -> bool:
+def could_personalise(stored_config: Mapping[str, Any]) -> bool:
     """Return an estimate of ``Planning.can_personalise`` from stored settings. No code of the user is loaded."""
-    if stored.get("stream") or stored.get("private") or (stored.get("task") or {}).get("name") not in LOSSES:
+    if (
+        stored_config.get("stream")
+        or stored_config.get("private")
+        or (stored_config.get("task") or {}).get("name") not in LOSSES
+    ):
         return False
-    algorithm = stored.get("algorithm", {})
+    algorithm = stored_config.get("algorithm", {})
     name = algorithm.get("name", "")
     if name not in BUILTIN["algorithm"]:
         return not algorithm.get("screened")  # It may be a subclass of a screened penalty.
-    kinds = settings("algorithm", name)
-    plain_spec = {key: value for key, value in algorithm.items() if kinds.get(key) not in NESTED_KINDS}
-    try:  # The penalty is left out, because it may be the user's own.
-        method = make("algorithm", plain_spec)
+    setting_kinds = settings("algorithm", name)
+    flat_spec = {key: value for key, value in algorithm.items() if setting_kinds.get(key) not in NESTED_KINDS}
+    try:  # The penalty is left out, because it may be user-defined.
+        method = make("algorithm", flat_spec)
     except ConfigError:
         return False
     return not any(list_method_obstacles(method, name).values())

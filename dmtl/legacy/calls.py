@@ -1,4 +1,4 @@
-"""The functions of ``dmtl`` with their former arguments. Each keeps its present signature and docstring."""
+"""Let the functions of ``dmtl`` accept their former arguments. Each keeps its present signature and docstring."""
 
 from __future__ import annotations
 
@@ -18,29 +18,32 @@ Function = Callable[..., Any]
 
 
 def with_former(load: Callable[[str], Any]) -> Callable[[str], Any]:
-    """Return the ``__getattr__`` of ``dmtl``, given the one that loads its present names."""
+    """Return a ``__getattr__`` for ``dmtl`` that adds former modules and arguments to the names that ``load`` gives."""
 
-    def offer(name: str) -> Any:
+    def get_attribute(name: str) -> Any:
         if name in MOVED or name in ("capabilities", "types"):
             return import_module(f"dmtl.{name}")
-        present = load(name)
+        attribute = load(name)
         restore()
         if name not in _ADAPTERS:
-            return present
+            return attribute
         adapter, keywords = _ADAPTERS[name]
-        both: Any = update_wrapper(adapter(present), present)
-        both.__module__, both._former_keywords = "dmtl", keywords  # pickle finds a function by its module
-        setattr(sys.modules["dmtl"], name, both)
-        return both
+        wrapper: Any = update_wrapper(adapter(attribute), attribute)
+        wrapper.__module__, wrapper._former_keywords = "dmtl", keywords  # Pickle finds a function by its module.
+        setattr(sys.modules["dmtl"], name, wrapper)
+        return wrapper
 
-    return offer
-
-
-def _load(present: Function) -> Function:
-    return lambda *arguments, **keywords: present(*arguments, **renamed(keywords, {"raw": "source"}, "dmtl.load"))
+    return get_attribute
 
 
-def _plan(present: Function) -> Function:
+def _load(function: Function) -> Function:
+    """Wrap ``dmtl.load``, so that it accepts the keyword ``raw`` for ``source``."""
+    return lambda *arguments, **keywords: function(*arguments, **renamed(keywords, {"raw": "source"}, "dmtl.load"))
+
+
+def _plan(function: Function) -> Function:
+    """Wrap ``dmtl.plan``, so that it accepts a configuration whose ``standardise`` is a bool."""
+
     def plan(config: Any, *arguments: Any, **keywords: Any) -> Any:
         if isinstance(config.standardise, bool):
             from msgspec.structs import replace
@@ -48,12 +51,14 @@ def _plan(present: Function) -> Function:
             successor = "own" if config.standardise else "none"
             warn(f"Config(standardise={config.standardise})", f"standardise={successor!r}")
             config = replace(config, standardise=successor)
-        return present(config, *arguments, **keywords)
+        return function(config, *arguments, **keywords)
 
     return plan
 
 
-def _run(present: Function) -> Function:
+def _run(function: Function) -> Function:
+    """Wrap ``dmtl.run``, so that it accepts the keyword ``horizon`` and a callback ``record(state, inbox)``."""
+
     def run(*arguments: Any, **keywords: Any) -> Any:
         has_exchange = len(arguments) > 1 or "exchange" in keywords
         if not has_exchange or keywords.keys() & {"data", "algorithm", "topology"}:
@@ -67,24 +72,29 @@ def _run(present: Function) -> Function:
     def run_node(node: Any, exchange: Any, rounds: int, record: Any = None, *arguments: Any, **keywords: Any) -> Any:
         keywords = renamed(keywords, {"horizon": "stop"}, "dmtl.run")
         if not takes(record, 2) or takes(record, 1):
-            return present(node, exchange, rounds, record, *arguments, **keywords)
+            return function(node, exchange, rounds, record, *arguments, **keywords)
         warn("a callback record(state, inbox)", "record(state) and state.inbox")
-        return present(node, exchange, rounds, lambda state: record(state, state.inbox), *arguments, **keywords)
+        return function(node, exchange, rounds, lambda state: record(state, state.inbox), *arguments, **keywords)
 
     return run
 
 
-def _simulate(present: Function) -> Function:
+def _simulate(function: Function) -> Function:
+    """Wrap ``dmtl.simulate``, so that it accepts a list of nodes as its first argument."""
+
     def simulate(*arguments: Any, **keywords: Any) -> Any:
         from dmtl.core.node import Node
 
         if len(arguments) > 1 and "tasks" in keywords and "data" not in keywords:
-            # The second argument keeps the name "tasks". If it holds the data, that keyword chooses among their tasks.
+            # The second argument keeps the name "tasks". If it holds the data, the keyword "tasks" selects tasks from
+            # the data.
             keywords["data"] = arguments[1]
             arguments = (arguments[0], keywords.pop("tasks"), *arguments[2:])
-        first = arguments[0] if arguments else None
-        if "nodes" not in keywords and not (isinstance(first, list | tuple) and first and isinstance(first[0], Node)):
-            return present(*arguments, **keywords)
+        first_argument = arguments[0] if arguments else None
+        if "nodes" not in keywords and not (
+            isinstance(first_argument, list | tuple) and first_argument and isinstance(first_argument[0], Node)
+        ):
+            return function(*arguments, **keywords)
         warn("dmtl.simulate(nodes, rounds)", "dmtl.simulate(graph, tasks, algorithm)")
         return _simulate_nodes(*arguments, **keywords)
 
@@ -94,6 +104,7 @@ def _simulate(present: Function) -> Function:
 def _simulate_nodes(
     nodes: Any, rounds: int, record: Any = None, every: int = 1, states: Any = None, horizon: Any = None
 ) -> Any:
+    """Run ready-made nodes in this process, with the former signature of ``dmtl.simulate``."""
     from dmtl.runtime.simulated import run_nodes
 
     observe = None if record is None else lambda rank, state: record(rank, state, state.inbox)
@@ -106,4 +117,4 @@ _ADAPTERS: dict[str, tuple[Callable[[Function], Function], tuple[str, ...]]] = {
     "run": (_run, ("horizon",)),
     "simulate": (_simulate, ("nodes", "record", "horizon")),
 }
-"""function -> its adapter, and the keywords that only the adapter takes"""
+"""For each function name, its adapter and the keywords that only the adapter accepts."""

@@ -1,4 +1,4 @@
-"""Flags of an earlier release."""
+"""Command-line flags of an earlier release."""
 
 from __future__ import annotations
 

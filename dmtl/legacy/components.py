@@ -1,4 +1,4 @@
-"""Components with the member names of the first release: each becomes a subclass with the present names."""
+"""Adapt components that use the member names of the first release, by subclasses that have the present names."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from dmtl.legacy.tasks import adopted_task
 __all__ = ["Chart", "adopted_class", "adopted_object"]
 
 SUCCESSOR = "dmtl.algorithms.consensus.graph_info"
-"""of the former module of ``Chart``"""
+"""The module that the warning recommends when a program imports ``Chart`` from its former module."""
 
 
 class Chart(NamedTuple):
-    """What ``charted`` and ``gathered`` are told of the graph; the successor is ``GraphInfo``."""
+    """The facts of the graph that the former hooks ``charted`` and ``gathered`` receive. ``GraphInfo`` succeeds it."""
 
     ranks: int
     diameter: int
@@ -37,25 +37,28 @@ def _chart(info: Any) -> Chart:
 
 
 def _on_graph(self: Any, info: Any) -> Any:
+    """Implement ``on_graph`` by the former hook ``charted``."""
     return adopted_object("algorithm", self.charted(_chart(info)))
 
 
 def _with_tasks(self: Any, tasks: Any, info: Any) -> Any:
+    """Implement ``with_tasks`` by the former hook ``gathered``."""
     return [adopted_object("algorithm", algorithm) for algorithm in self.gathered(tasks, _chart(info))]
 
 
 def _to(name: str) -> property:
+    """Return a property that reads the attribute ``name`` of the same object."""
     return property(attrgetter(name))
 
 
 class _Former(NamedTuple):
-    """An optional member, or several that count together."""
+    """A group of former optional members that a class must define together, and the members that succeed them."""
 
     members: Mapping[str, int | None]
-    """name -> number of arguments; None: a value"""
+    """The number of arguments of each former member, or None for a member that is a plain value."""
     successors: Mapping[str, Any]
     base: Callable[[], type[Any]] | None = None
-    """returns the class from which such a component now inherits"""
+    """A function that returns the class from which such a component now inherits."""
 
 
 def _import_certified() -> type[Any]:
@@ -109,27 +112,27 @@ _FORMER: Mapping[str, tuple[_Former, ...]] = {
 _BASES: Mapping[str, Any] = {"algorithm": Algorithm, "attack": Attack, "compressor": Compressor}
 
 
-def adopted_class(kind: str, given_class: Any) -> Any:
-    """Return a subclass with the successors of a class's former members; the class itself if it has none."""
-    adapter, warnings = _adapter(kind, given_class)
-    for former, successor in warnings:
-        warn(former, successor)
+def adopted_class(kind: str, user_class: Any) -> Any:
+    """Return a subclass that adds the successors of a class's former members, or the class itself if it has none."""
+    adapter, warnings = _adapter(kind, user_class)
+    for former_usage, successor in warnings:
+        warn(former_usage, successor)
     return adapter
 
 
 def adopted_object(kind: str, component: Any) -> Any:
-    """Return a component without a base class as an object with the same attributes that has one."""
+    """Return the component if it has the base class of its kind, or else an adapter that shares its attributes."""
     if isinstance(component, _BASES[kind]):
         return component
     warn(f"{type(component).__name__} as an object without a base class", f"dmtl.core.types.{_BASES[kind].__name__}")
     cls = _add_base(adopted_class(kind, type(component)), _BASES[kind])
-    twin: Any = object.__new__(cls)
+    adapter: Any = object.__new__(cls)
     for name, member in inspect.getmembers_static(type(component), inspect.ismemberdescriptor):
         if hasattr(component, name):
-            member.__set__(twin, getattr(component, name))
+            member.__set__(adapter, getattr(component, name))
     if hasattr(component, "__dict__"):
-        object.__setattr__(twin, "__dict__", vars(component))
-    return twin
+        object.__setattr__(adapter, "__dict__", vars(component))
+    return adapter
 
 
 @cache
@@ -138,42 +141,47 @@ def _add_base(cls: type[Any], base: type[Any]) -> type[Any]:
 
 
 @cache
-def _adapter(kind: str, given_class: type[Any]) -> tuple[type[Any], list[tuple[str, str]]]:
-    """Return the adapted class and what to warn of; cached, since dataclasses of two classes are never equal."""
+def _adapter(kind: str, user_class: type[Any]) -> tuple[type[Any], list[tuple[str, str]]]:
+    """Return the adapted class, and the pairs of former usage and successor to warn of.
+
+    The result is cached, because instances of two different dataclasses are never equal.
+    """
     members: dict[str, Any] = {}
     bases, warnings = [], []
-    for former in _FORMER.get(kind, ()):
-        offered = all(_defines(given_class, name, count) for name, count in former.members.items())
-        if offered and not any(_own(given_class, name) for name in former.successors):
-            members |= former.successors
-            bases += [former.base()] if former.base else []
-            inherited = f", in a subclass of {bases[-1].__name__}" if former.base else ""
-            first, *_ = former.members
-            warnings.append((f"{given_class.__name__}.{first}", " and ".join(former.successors) + inherited))
-    if kind == "attack" and _defines(given_class, "informed", 1) and not issubclass(given_class, _omniscient()):
-        members["informed"] = lambda self, known: adopted_object(kind, given_class.informed(self, known))
+    for group in _FORMER.get(kind, ()):
+        has_members = all(_defines(user_class, name, argument_count) for name, argument_count in group.members.items())
+        if has_members and not any(_own(user_class, name) for name in group.successors):
+            members |= group.successors
+            bases += [group.base()] if group.base else []
+            base_advice = f", in a subclass of {bases[-1].__name__}" if group.base else ""
+            first_name, *_ = group.members
+            warnings.append((f"{user_class.__name__}.{first_name}", " and ".join(group.successors) + base_advice))
+    if kind == "attack" and _defines(user_class, "informed", 1) and not issubclass(user_class, _omniscient()):
+        members["informed"] = lambda self, known: adopted_object(kind, user_class.informed(self, known))
         bases.append(_omniscient())
-        warnings.append((f"{given_class.__name__}.informed without a base class", "a subclass of Omniscient"))
-    if kind == "task" and not issubclass(given_class, TaskSettings):
-        members["build"] = _wrap_build(inspect.getattr_static(given_class, "build"))
-    return _subclass(given_class, bases, members) if members else given_class, warnings
+        warnings.append((f"{user_class.__name__}.informed without a base class", "a subclass of Omniscient"))
+    if kind == "task" and not issubclass(user_class, TaskSettings):
+        members["build"] = _wrap_build(inspect.getattr_static(user_class, "build"))
+    return _subclass(user_class, bases, members) if members else user_class, warnings
 
 
 def _wrap_build(build: Any) -> Callable[..., Any]:
-    def adopting(self: Any, data: Any) -> Any:
+    """Return a ``build`` method that adapts the task which the user's ``build`` returns."""
+
+    def build_and_adapt(self: Any, data: Any) -> Any:
         return adopted_task(build.__get__(self, type(self))(data))
 
-    return adopting
+    return build_and_adapt
 
 
 def _subclass(cls: type[Any], bases: list[type[Any]], members: Mapping[str, Any]) -> type[Any]:
-    """Return a subclass of the same name, by which a run's configuration refers to it."""
-    same = {name: getattr(cls, name) for name in ("__module__", "__qualname__", "__doc__")}
-    return type(cls.__name__, (cls, *bases), {**same, **members})
+    """Return a subclass with the name and module of ``cls``, because a run's configuration refers to it by these."""
+    identity = {name: getattr(cls, name) for name in ("__module__", "__qualname__", "__doc__")}
+    return type(cls.__name__, (cls, *bases), {**identity, **members})
 
 
 def _own(cls: type[Any], name: str) -> bool:
-    """Return whether the user's classes have a member, and not only the base classes."""
+    """Return whether a user-defined class in the hierarchy of ``cls`` defines the member ``name``."""
     return any(
         name in vars(base) or name in inspect.get_annotations(base)
         for base in cls.__mro__
@@ -181,5 +189,6 @@ def _own(cls: type[Any], name: str) -> bool:
     )
 
 
-def _defines(cls: type[Any], name: str, arguments: int | None) -> bool:
-    return _own(cls, name) and (arguments is None or takes(getattr(cls, name, None), 1 + arguments))
+def _defines(cls: type[Any], name: str, argument_count: int | None) -> bool:
+    """Return whether the user defines the member ``name``, with this number of arguments unless the number is None."""
+    return _own(cls, name) and (argument_count is None or takes(getattr(cls, name, None), 1 + argument_count))

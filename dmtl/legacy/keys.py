@@ -1,4 +1,4 @@
-"""Keys that JSON output had in an earlier release. They stand beside their successors; data cannot warn."""
+"""Keys that JSON output had in an earlier release. They are written beside their successors, without a warning."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _RUN = {
     "trust_liars": "trust_byzantine",
     "refused": "rejected",
 }
-"""former key -> present key, as in the tables below"""
+"""The present key for each former key of a run. The tables below have the same form."""
 _ONLINE = {"regret_own": "regret_local", "lack": "no_regret"}
 _GRID = {"alone": "baseline", "price": "cost_without_attack"}
 _SCREEN = {"liars": "byzantine_ranks", "holds": "bounded", "holds_wherever_they_sit": "capacity"}
@@ -26,7 +26,7 @@ _ESTIMATE = "(estimate, without Python and its libraries)"
 
 
 def of_round(event: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the former keys of an evaluation."""
+    """Return the entries that an evaluation event had under its former keys."""
     return {"verdicts": [_verdict(status) for status in event["status"]], "refused": event["rejected"]}
 
 
@@ -46,11 +46,11 @@ def in_check(document: dict[str, Any]) -> dict[str, Any]:
         screen["liars_among_neighbours"] = [_with(rank, _NEIGHBOURS) for rank in screen["byzantine_neighbours"]]
     screens = document["agreement, screen by screen"]
     if screens:
-        unproven = screens["not_proven"]
+        unproven_screens = screens["not_proven"]
         screens = {
             **screens,
-            "nothing_proven": [name for name in unproven if screens[name]["bounded"]],
-            "and_no_bound": [name for name in unproven if not screens[name]["bounded"]],
+            "nothing_proven": [name for name in unproven_screens if screens[name]["bounded"]],
+            "and_no_bound": [name for name in unproven_screens if not screens[name]["bounded"]],
         }
     return {
         **document,
@@ -67,8 +67,8 @@ def in_doctor(check: dict[str, Any]) -> dict[str, Any]:
 
 
 def _with(table: Any, successors: Mapping[str, str]) -> Any:
-    """Return a table with the former keys of those that it has; null stays null."""
-    return table and {**table, **{former: table[key] for former, key in successors.items() if key in table}}
+    """Return a copy of ``table`` in which each renamed entry also has its former key. None is returned unchanged."""
+    return table and {**table, **{former_key: table[key] for former_key, key in successors.items() if key in table}}
 
 
 def _verdict(status: str) -> str:
@@ -76,11 +76,12 @@ def _verdict(status: str) -> str:
 
 
 def _verdicts(counts: Mapping[str, Any] | None) -> dict[str, Any] | None:
+    """Return the counts of messages by status under their former keys, or None if there are no counts."""
     if counts is None:
         return None
     return {
-        "honest": {_verdict(status): number for status, number in counts["honest"].items()},
-        "liars": {_verdict(status): number for status, number in counts["byzantine"].items()},
+        "honest": {_verdict(status): count for status, count in counts["honest"].items()},
+        "liars": {_verdict(status): count for status, count in counts["byzantine"].items()},
         "false_rejects": counts["false_rejections"],
         "false_accepts": counts["false_acceptances"],
     }

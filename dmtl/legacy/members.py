@@ -1,7 +1,8 @@
 """Members that classes had in an earlier release.
 
-They are added to the classes themselves, since a user's code meets objects that the core has made. ``restore`` runs
-whenever such code enters, and extends the classes that are loaded by then: it loads none.
+They are added to the classes themselves, because a user's code receives objects that the core has created. ``restore``
+runs whenever dmtl is entered from such code or loads it. It extends the classes that are already imported, and imports
+none.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ RENAMED: Mapping[str, Mapping[str, str]] = {
     "network.guarantees:HonestGraph": {"known": "placed", "liars": "byzantine", "steady": "static"},
     "runtime.observers:Outcome": {"unsettled": "unconverged"},
 }
-"""class, by its present path -> former member -> successor"""
+"""For each class, named by its present import path, a mapping from former members to their successors."""
 
 _restored: set[str] = set()
 
@@ -52,8 +53,8 @@ def restore() -> None:
         path, _, name = import_path.partition(":")
         if cls := getattr(sys.modules.get(f"dmtl.{path}"), name, None):
             _restored.add(import_path)
-            for former, successor in RENAMED[import_path].items():
-                setattr(cls, former, alias(f"{name}.{former}", f"{name}.{successor}", attrgetter(successor)))
+            for former_name, successor in RENAMED[import_path].items():
+                setattr(cls, former_name, alias(f"{name}.{former_name}", f"{name}.{successor}", attrgetter(successor)))
             if name in _MORE:
                 _MORE[name](cls)
 
@@ -76,7 +77,9 @@ def _method(cls: Any) -> None:
 
 
 def _mixed(cls: Any) -> None:
-    # Screens make one in each round, so this does the work of the tuple's own constructor and does not call it.
+    """Let the constructor of ``Mixed`` accept the former keyword ``why`` for ``status``."""
+
+    # Screens create a ``Mixed`` in each round, so for speed this replaces the named tuple's constructor entirely.
     def new(cls: Any, value: Any, trust: Any, memory: Any = (), status: Any = None, *, why: Any = ...) -> Any:
         if why is not ...:
             warn("Mixed(why=)", "Mixed(status=)")
@@ -87,11 +90,12 @@ def _mixed(cls: Any) -> None:
 
 
 def _outbox(cls: Any) -> None:
-    make, cls._former_keywords = cls.__new__, {"own": "common"}
+    """Let the constructor of ``Outbox`` accept the former keyword ``own`` for ``common``."""
+    original_new, cls._former_keywords = cls.__new__, {"own": "common"}
 
-    @wraps(make)
+    @wraps(original_new)
     def new(cls: Any, *arguments: Any, **keywords: Any) -> Any:
-        return make(cls, *arguments, **renamed(keywords, cls._former_keywords, "Outbox"))
+        return original_new(cls, *arguments, **renamed(keywords, cls._former_keywords, "Outbox"))
 
     cls.__new__ = staticmethod(new)
 
@@ -103,4 +107,4 @@ def _node(cls: Any) -> None:
 
 
 _MORE = {"Method": _method, "Mixed": _mixed, "Node": _node, "Outbox": _outbox}
-"""class -> what gives it more than former names"""
+"""For each class that needs more than renamed members, the function that extends it."""

@@ -1,4 +1,4 @@
-"""The trained models of format 1, which stored final states and no model files.
+"""Rebuild the trained models of format 1, which stored final states and no model files.
 
 A state lacks the scale of the features and their names. So the plan of the run is made again, from its data.
 """
@@ -29,39 +29,43 @@ __all__ = ["model_files"]
 
 
 def model_files(folder: Path, rank: int | None = None) -> Mapping[int, bytes]:
-    """Return the model file of each rank that has ended, or of one; none unless the folder has format 1.
+    """Return the model file of each finished rank, or only of ``rank``. The result is empty unless the format is 1.
 
     Raises ResultsError if the data of the run are missing or have changed.
     """
-    stored = read_config(folder)
-    if not stored or format_of(stored) != 1 or stored.get("shift"):
+    stored_config = read_config(folder)
+    if not stored_config or format_of(stored_config) != 1 or stored_config.get("shift"):
         return {}
     files = choose_files(folder).members
-    ranks = range(min(stored.get("ranks", 0), 10 * len(files))) if rank is None else (rank,)
-    ended = {one: files[name] for one in ranks if (name := f"rank-{one:04d}.npz") in files}
-    if not ended:
+    ranks = range(min(stored_config.get("ranks", 0), 10 * len(files))) if rank is None else (rank,)
+    state_files = {rank_index: files[name] for rank_index in ranks if (name := f"rank-{rank_index:04d}.npz") in files}
+    if not state_files:
         return {}
     with checked(partial(admit_stored_code, settings_file=folder / "config.toml")):
-        return _plan_model_files(folder, stored, ended)
+        return _plan_model_files(folder, stored_config, state_files)
 
 
-def _plan_model_files(folder: Path, stored: Mapping[str, Any], ended: Mapping[int, Place]) -> Mapping[int, bytes]:
-    needs = f"{folder} has format 1, whose models need the data of the run for the scale of their features"
+def _plan_model_files(
+    folder: Path, stored_config: Mapping[str, Any], state_files: Mapping[int, Place]
+) -> Mapping[int, bytes]:
+    """Plan the stored run again, check that its data are unchanged, and return the model file of each finished rank."""
+    error_prefix = f"{folder} has format 1, whose models need the data of the run for the scale of their features"
     try:
-        planned = plan(load({**stored, "force": True}))
+        run_plan = plan(load({**stored_config, "force": True}))
     except ConsentError:
         raise
     except ConfigError as error:
-        raise ResultsError(f"{needs}: start in the folder in which it was started ({error})") from error
-    if (digest := first_start(folder).get("identity")) and not has_data(planned, digest, folder):
-        raise ResultsError(f"{needs}, and these have changed. Bring back the files that it read.")
-    return {one: _model_file(planned, Saved(folder), one, member) for one, member in ended.items()}
+        raise ResultsError(f"{error_prefix}: start in the folder in which it was started ({error})") from error
+    if (digest := first_start(folder).get("identity")) and not has_data(run_plan, digest, folder):
+        raise ResultsError(f"{error_prefix}, and these have changed. Bring back the files that it read.")
+    return {rank: _model_file(run_plan, Saved(folder), rank, state_file) for rank, state_file in state_files.items()}
 
 
-def _model_file(planned: Plan, saved: Saved, rank: int, member: Place) -> bytes:
-    node, arrays = planned.node(rank), read_arrays(member)
-    if "model.x" not in arrays or "round" not in arrays or arrays["round"].tolist() not in saved.rounds(rank):
-        raise ResultsError(f"{member} is damaged. Bring back the file of rank {rank}.")
-    models, shares = node.algorithm.predictors(saved.load(node, int(arrays["round"]), planned).model)
-    # A method that has started anew may have left the stored model.
-    return pack_predictors(planned, node, models if len(models) > 1 else np.array([arrays["model.x"]]), shares)
+def _model_file(run_plan: Plan, checkpoints: Saved, rank: int, state_file: Place) -> bytes:
+    """Return the model file of one rank from its final state; raise ResultsError if the state file is damaged."""
+    node, arrays = run_plan.node(rank), read_arrays(state_file)
+    if "model.x" not in arrays or "round" not in arrays or arrays["round"].tolist() not in checkpoints.rounds(rank):
+        raise ResultsError(f"{state_file} is damaged. Bring back the file of rank {rank}.")
+    models, shares = node.algorithm.predictors(checkpoints.load(node, int(arrays["round"]), run_plan).model)
+    # If a method restarts on loading, its model may differ from the stored one, so the stored model is used.
+    return pack_predictors(run_plan, node, models if len(models) > 1 else np.array([arrays["model.x"]]), shares)

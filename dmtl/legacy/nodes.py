@@ -20,45 +20,58 @@ _LINKS = {
     "joins": "joins",
     "compressor": "compressor",
 }
-"""former parameters of ``Node`` after ``dtype``, in their order -> those of ``Channel``"""
+"""The parameter of ``Channel`` for each former parameter of ``Node`` that followed ``dtype``, in their order."""
 
 
-def extend(node: Any) -> None:
-    """Extend the class ``Node``."""
-    construct = node.__init__
+def extend(node_class: Any) -> None:
+    """Give the class ``Node`` its former constructor arguments, methods and attributes."""
+    original_init = node_class.__init__
 
-    @wraps(construct)
+    @wraps(original_init)
     def initialise(
-        self: Any, view: Any, task: Any, algorithm: Any, screen: Any, attack: Any = None, *more: Any, **keywords: Any
+        self: Any,
+        view: Any,
+        task: Any,
+        algorithm: Any,
+        screen: Any,
+        attack: Any = None,
+        *arguments: Any,
+        **keywords: Any,
     ) -> None:
-        if more and not isinstance(more[0], Channel | None):
+        if arguments and not isinstance(arguments[0], Channel | None):
             warn("a sixth argument of Node that is no channel", "dtype= and channel=")
-            keywords, more = {**dict(zip(("dtype", *_LINKS), more, strict=False)), **keywords}, ()
-        links = {successor: keywords.pop(former) for former, successor in _LINKS.items() if former in keywords}
-        if not hasattr(algorithm, "done"):  # of screens and attacks a node asks no more than it did
+            keywords, arguments = {**dict(zip(("dtype", *_LINKS), arguments, strict=False)), **keywords}, ()
+        channel_options = {
+            successor: keywords.pop(former_name) for former_name, successor in _LINKS.items() if former_name in keywords
+        }
+        if not hasattr(algorithm, "done"):  # Screens and attacks need no adapter, as their interface has not grown.
             algorithm = adopted_object("algorithm", algorithm)
-        construct(self, view, adopted_task(task), algorithm, screen, attack, *more, **keywords)
-        if any(links.values()):
+        original_init(self, view, adopted_task(task), algorithm, screen, attack, *arguments, **keywords)
+        if any(channel_options.values()):
             warn("a setting of links as an argument of Node", "channel=dmtl.core.channel.Channel(...)")
-            links["rushing"] = links.get("rushing") or (view.rank,) * self.rushing
-            if packer := links.get("compressor"):
-                links["compressor"] = adopted_object("compressor", packer) if self.message_shape[0] else None
-            self.channel = Channel(self.view, self.message_shape, self.dtype, consensus=algorithm.consensus, **links)
+            channel_options["rushing"] = channel_options.get("rushing") or (view.rank,) * self.rushing
+            if compressor := channel_options.get("compressor"):
+                channel_options["compressor"] = (
+                    adopted_object("compressor", compressor) if self.message_shape[0] else None
+                )
+            self.channel = Channel(
+                self.view, self.message_shape, self.dtype, consensus=algorithm.consensus, **channel_options
+            )
 
-    node.__init__, node._former_keywords = initialise, dict.fromkeys(_LINKS, "channel")
-    node.speak, node.hear, node.opened, node.reaching = _speak, _hear, _hear, _reaching
-    node.seen, node.shown, node.judged = _seen, _shown, _judged
-    for former, perfect in {"ageing": None, "changing": None, "joins": 0, "reach": 0, "rushers": ()}.items():
-        setattr(node, former, _of_channel(former, perfect))
-    # They told a loop whether to call ``hear`` and ``opened``, which have nothing left to do.
-    node.hides = alias("Node.hides", "Node.channel", lambda self: False)
-    node.wire = alias("Node.wire", "Node.channel", lambda self: None)
+    node_class.__init__, node_class._former_keywords = initialise, dict.fromkeys(_LINKS, "channel")
+    node_class.speak, node_class.hear, node_class.opened, node_class.reaching = _speak, _hear, _hear, _reaching
+    node_class.seen, node_class.shown, node_class.judged = _seen, _shown, _judged
+    for former_name, default in {"ageing": None, "changing": None, "joins": 0, "reach": 0, "rushers": ()}.items():
+        setattr(node_class, former_name, _of_channel(former_name, default))
+    # These attributes told a user's loop whether to call ``hear`` and ``opened``, which have nothing left to do.
+    node_class.hides = alias("Node.hides", "Node.channel", lambda self: False)
+    node_class.wire = alias("Node.wire", "Node.channel", lambda self: None)
 
 
-def _of_channel(former: str, perfect: Any) -> property:
-    """Return a former attribute that is now the channel's; without a channel it is ``perfect``."""
-    name = _LINKS[former]
-    return alias(f"Node.{former}", f"Node.channel.{name}", lambda self: getattr(self.channel, name, perfect))
+def _of_channel(former_name: str, default: Any) -> property:
+    """Return a property for a former attribute that has moved to the channel. Without a channel it is ``default``."""
+    name = _LINKS[former_name]
+    return alias(f"Node.{former_name}", f"Node.channel.{name}", lambda self: getattr(self.channel, name, default))
 
 
 def _speak(self: Any, state: Any, heard: Any) -> Any:
@@ -72,6 +85,7 @@ def _seen(self: Any, view: Any) -> Any:
 
 
 def _hear(self: Any, state: Any, inbox: Any) -> Any:
+    """Stand in for ``Node.hear`` and ``Node.opened``, which now return the inbox and the state unchanged."""
     warn("a call of Node.hear, opened or reaching", "Node.send and Node.step on the messages as they are delivered")
     return inbox, state
 

@@ -1,7 +1,7 @@
-"""Former import paths: each gives the module that has taken its place, the same object.
+"""Former import paths. Importing one returns the very module object that has replaced it.
 
-A module that moves gets one line in ``MOVED``. The modules of a moved package follow it by their names, and a
-successor may have moved in its turn, so earlier lines stay. A path that comes into use again loses its line.
+A module that moves gets one line in ``MOVED``. The modules of a moved package move with it and keep their names. A
+successor may itself have moved since, so earlier lines stay. If a former path comes into use again, delete its line.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ __all__ = ["MOVED", "NAMES", "install", "present"]
 
 
 def _private(package: str, names: str) -> dict[str, str]:
-    """Return the lines for modules that have got an underscore."""
+    """Return the entries of ``MOVED`` for modules whose names have gained a leading underscore."""
     return {f"{package}.{name}": f"{package}._{name}" for name in names.split()}
 
 
 def _gather(package: str, successor: str, names: str) -> dict[str, str]:
-    """Return the lines for modules that have gone to another package."""
+    """Return the entries of ``MOVED`` for modules that have moved to the package ``successor``."""
     return {f"{package}.{name}": f"{successor}.{name}" for name in names.split()}
 
 
 def _public(package: str, successor: str, names: str) -> dict[str, str]:
-    """Return the lines for modules that have lost their underscore."""
+    """Return the entries of ``MOVED`` for modules that have lost their underscore and are now in ``successor``."""
     return {f"{package}._{name}": f"{successor}.{name}" for name in names.split()}
 
 
@@ -218,7 +218,7 @@ MOVED = {
     **_public("experiment", "experiment._planner", "decisions evaluations images inferences personalising rank_order"),
     **_public("experiment", "experiment._planner", "rounds scales situation"),
 }
-"""former path -> successor, both without ``dmtl.``"""
+"""The successor of each former module path. Both paths omit the prefix ``dmtl.``."""
 
 NAMES = {
     "attacks.case": {"Case": "attacks.omniscient:Knowledge"},
@@ -238,7 +238,7 @@ NAMES = {
     "tasks.network": {"Network": "tasks._torch_model:TorchModel"},
     "runtime.tcp_run": {"join": "cli.start:rejoin"},
 }
-"""former path -> names that its successor lacks -> ``module:name``"""
+"""For each former module path, the names that its successor lacks, each with its location as ``module:name``."""
 
 _NAMED_BY_PICKLES = (
     "algorithms.bayes",
@@ -248,35 +248,38 @@ _NAMED_BY_PICKLES = (
     "results.new_rows",
     "results.trained",
 )
-"""former paths that give no warning, like the private ones, because no user can change what a pickle says"""
+"""Former paths that, like the private ones, give no warning, because a user cannot change the paths in a pickle."""
 
 
 def present(path: str) -> str:
-    """Return the present path of a module, both without ``dmtl.``"""
+    """Return the present path of a module that may have moved. Both paths omit the prefix ``dmtl.``."""
     if path in MOVED:
         return present(MOVED[path])
     package, _, name = path.rpartition(".")
-    return present(f"{moved}.{name}") if package and (moved := present(package)) != package else path
+    return present(f"{new_package}.{name}") if package and (new_package := present(package)) != package else path
 
 
 class _Finder:
-    """Finds and loads former paths. It is asked first, or a module of a moved package would be run a second time."""
+    """A finder and loader for former import paths.
+
+    It must come first in ``sys.meta_path``, or a module of a moved package would be executed a second time.
+    """
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: Any = None) -> ModuleSpec | None:
         if not name.startswith("dmtl."):
             return None
-        requested = name.removeprefix("dmtl.")
-        if requested in FORMER_NAMES:
+        requested_path = name.removeprefix("dmtl.")
+        if requested_path in FORMER_NAMES:
             return self._find_with_former_names(name, path)
-        successor = present(requested)
-        if successor == requested:
+        successor = present(requested_path)
+        if successor == requested_path:
             return None
         from importlib.util import find_spec
 
         return find_spec(f"dmtl.{successor}") and ModuleSpec(name, self)  # type: ignore[arg-type]
 
     def _find_with_former_names(self, name: str, path: Sequence[str] | None) -> ModuleSpec | None:
-        """Return what the other finders say of a present module, with a loader that adds its former names."""
+        """Return the spec that another finder has for a present module, with a loader that adds its former names."""
         for finder in sys.meta_path:
             if not isinstance(finder, _Finder) and (spec := finder.find_spec(name, path)):
                 spec.loader = FormerNamesLoader(spec.loader)  # type: ignore[assignment]
@@ -284,23 +287,24 @@ class _Finder:
         return None
 
     def create_module(self, spec: ModuleSpec) -> None:
-        """Leave it to Python: that module is replaced."""
+        """Let Python create a placeholder module, which ``exec_module`` replaces."""
 
     def exec_module(self, placeholder: ModuleType) -> None:
+        """Put the successor into ``sys.modules`` in place of the placeholder, and warn of the former path."""
         from dmtl.legacy.members import restore
 
-        former = placeholder.__name__[5:]
-        module = import_module(f"dmtl.{present(former)}")
-        if former not in _NAMED_BY_PICKLES and "._" not in former:
-            warn(f"the module dmtl.{former}", getattr(module, "SUCCESSOR", module.__name__))
-        for name, import_path in NAMES.get(former, {}).items():
-            home, _, attribute = import_path.partition(":")
-            vars(module).setdefault(name, getattr(import_module(f"dmtl.{present(home)}"), attribute))
+        former_path = placeholder.__name__[5:]
+        module = import_module(f"dmtl.{present(former_path)}")
+        if former_path not in _NAMED_BY_PICKLES and "._" not in former_path:
+            warn(f"the module dmtl.{former_path}", getattr(module, "SUCCESSOR", module.__name__))
+        for name, import_path in NAMES.get(former_path, {}).items():
+            module_path, _, attribute = import_path.partition(":")
+            vars(module).setdefault(name, getattr(import_module(f"dmtl.{present(module_path)}"), attribute))
         restore()
         sys.modules[placeholder.__name__] = module
 
 
 def install() -> None:
-    """Let Python find former paths."""
+    """Add the finder for former import paths to ``sys.meta_path``, unless it is there already."""
     if not any(isinstance(finder, _Finder) for finder in sys.meta_path):
         sys.meta_path.insert(0, _Finder())

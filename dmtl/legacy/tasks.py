@@ -1,7 +1,7 @@
-"""Tasks without a base class that offer more than a gradient, by the names of their members.
+"""Adapt tasks that have no base class, and whose abilities beyond a gradient follow from the names of their members.
 
 A member counts if it has the form that the first release asked for: a ``start`` that is a date, or ``layers`` that are
-a number, mean nothing. A task that inherits from ``Task`` declares its abilities, and none is looked for.
+a number, are ignored. A task that inherits from ``Task`` declares its abilities, so its members are not inspected.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.core import task as present
+from dmtl.core import task as core_task
 from dmtl.core.task import PlainTask, Task
 from dmtl.legacy import takes, warn
 
@@ -40,11 +40,17 @@ ABILITIES: Mapping[str, Mapping[str, Any]] = {
     "Weighted": {**_ROWS, "row_losses": 1, "weighted_grad": 3, "blend": 2},
     "Windowed": {**_ROWS, "window": 2, "surprise": 1},
 }
-"""ability -> member -> its type, or the number of its arguments; those without a class in ``core.task`` are Task's"""
+"""The members that each ability requires, each with its type or its number of arguments.
+
+An ability that has no class in ``core.task`` belongs to ``Task`` itself.
+"""
 
 
 def adopted_task(task: Any) -> Any:
-    """Return a plain task as one that declares its abilities; anything else as it is."""
+    """Wrap a task without a base class in an adapter that declares its abilities. Anything else is returned unchanged.
+
+    Pickles of adapted tasks refer to this function by its name.
+    """
     if isinstance(task, Task) or not all(hasattr(task, name) for name in ("dim", "loss", "grad", "evaluate")):
         return task
     abilities = tuple(
@@ -54,16 +60,17 @@ def adopted_task(task: Any) -> Any:
     )
     if not abilities:
         return task
-    adapter = _adapter(abilities)
-    bases = [base.__name__ for base in adapter.__bases__[1:]] or ["Task"]
+    adapter_class = _adapter(abilities)
+    bases = [base.__name__ for base in adapter_class.__bases__[1:]] or ["Task"]
     warn(
         f"offering {', '.join(_members(abilities))} without a base class, as {type(task).__name__} does,",
         f"{' and '.join(bases)} of dmtl.core.task",
     )
-    return adapter(task)
+    return adapter_class(task)
 
 
 def _has_form(member: Any, form: Any) -> bool:
+    """Return whether a member takes ``form`` arguments, if ``form`` is a number, or else has the type ``form``."""
     return takes(member, form) if isinstance(form, int) else isinstance(member, form)
 
 
@@ -73,10 +80,10 @@ def _members(abilities: tuple[str, ...]) -> list[str]:
 
 @cache
 def _adapter(abilities: tuple[str, ...]) -> type[Any]:
-    """Return the class that inherits these abilities and leaves their members to its plain task."""
+    """Return a class that inherits these abilities, and forwards their members to the task that it wraps."""
     members: dict[str, Any] = {name: property(attrgetter(f"task.{name}")) for name in _members(abilities)}
     members["__reduce__"] = lambda self: (adopted_task, (self.task,))
     if "Windowed" in abilities:
         members["window"] = lambda self, first, last: type(self)(self.task.window(first, last))
-    bases = [getattr(present, ability) for ability in abilities if ability in present.__all__]
+    bases = [getattr(core_task, ability) for ability in abilities if ability in core_task.__all__]
     return type("AbleTask", (PlainTask, *bases), members)
