@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import io
 import os
-import resource
 import subprocess
 import sys
 import warnings
@@ -118,14 +117,19 @@ def fit_drawn_tasks(features: int, ranks: int = GROWTH_RANKS) -> None:
     Runner(dmtl.plan(dmtl.load(settings))).run()
 
 
+def read_peak_kilobytes() -> int:
+    """Return the peak memory of this process on Linux. That of ``getrusage`` would begin at its parent's peak."""
+    return int(Path("/proc/self/status").read_text("utf-8").partition("VmHWM:")[2].split()[0])
+
+
 def measure_rank(features: int) -> tuple[float, float]:
     """Return the processor seconds and the megabytes that a run adds to a fresh process, for each of its ranks."""
     fit_drawn_tasks(401, ranks=2)  # This loads the modules of wide tasks.
-    before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    before = read_peak_kilobytes()
     start = process_time()
     fit_drawn_tasks(features)
     seconds = process_time() - start
-    kilobytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before
+    kilobytes = read_peak_kilobytes() - before
     return seconds / GROWTH_RANKS, kilobytes / 1000 / GROWTH_RANKS
 
 
