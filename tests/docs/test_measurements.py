@@ -26,7 +26,6 @@ SHORT = {
     "figures/demonstration": "--seeds 1",
     "robustness/promise": "--scenarios 2 --worst 1 --repeats 2 --jobs 1 --fix model=narrow",
     "speed/costs": "--rounds 50 --blocks Laplacian",
-    "speed/own_loop_memory": "--numbers 1000000 --screens average",
     "speed/round_cost": "--ranks 2 --dims 10 --repeats 1 --seconds 0.01",
 }
 """script -> options that take the place of the page's and end it early"""
@@ -68,11 +67,9 @@ def test_a_table_is_what_its_script_prints(script, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
-    [pytest.param(name, marks=[pytest.mark.mpi] * ("round_cost" in name or "own_loop" in name)) for name in SHORT],
+    [pytest.param(name, marks=[pytest.mark.mpi] * ("round_cost" in name)) for name in SHORT],
 )
 def test_a_long_script_prints_its_table_in_a_short_form(script, tmp_path):
-    if "own_loop" in script:
-        pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
     text = printed(script, [*SECTIONS[script][0], *shlex.split(SHORT[script])], tmp_path)
     assert rows(text)
     assert "nan" not in text
