@@ -1,1 +1,1 @@
-"""Methods with a model for each task, tied to those of its neighbours."""
+"""Methods that learn one model for each task, and couple it to the models of the neighbouring tasks."""

@@ -1,12 +1,12 @@
 """The rounds of ``laplacian:strength=auto``: gossip in which the ranks learn how much their tasks differ.
 
 Each task deviates from a centre by a normal amount, with one variance for its slopes and one for its level. The ranks
-learn the centre and both variances together, as in the EM algorithm for a hierarchical model. ``_posteriors`` has the
-calculation on a rank's own rows.
+learn the centre and both variances together, as in the EM algorithm for a hierarchical model. The level is the score of
+the task's mean row. ``_posteriors`` computes the posterior from a rank's own rows.
 
 The result of a rank is the average of all its models so far, each weighted by its evidence, and the first of them is
-that of learning alone. So a long run keeps what its early rounds have gained, and a centre that does not fit the rows
-gets no weight. An attacker who knows the rows can forge evidence, so this is no guarantee.
+the model that it learns alone. So a long run keeps what its early rounds have gained, and a centre that does not fit
+the rows gets no weight. An attacker who knows the rows can forge evidence, so this is no guarantee.
 """
 
 from __future__ import annotations
@@ -35,34 +35,34 @@ from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Task, Vec, 
 __all__ = ["AdaptiveGossip", "State"]
 
 _TIME_SCALE = 20
-"""The rounds after which the steps of the centre are halved. The models of about these rounds have most weight."""
+"""The number of rounds after which the centre's steps are halved. Models from about then get the most weight."""
 _ODDS = 8.0
 """The prior odds of the models of all rounds together, against learning alone."""
 _SHARING_TASKS = 10
-"""The centre has a normal prior around zero, and each rank applies the share of one among so many tasks."""
+"""The assumed number of tasks that share the centre's zero-mean normal prior. Each rank applies one share."""
 _SAMPLED_PARAMETERS = 100
-"""So many suffice to estimate the weight of a rank's own proposal."""
+"""The number of parameters that suffice to estimate the weight of a rank's own proposal in the centre."""
 
 
 class State(NamedTuple):
-    """A rank's result, its next message, and what it needs to go on."""
+    """A rank's averaged model, its next message, and the quantities that its next update needs."""
 
     x: Vec
     """(d,) The average of the rank's models."""
     proposal: Vec
-    """(d,) Its proposal for the centre."""
+    """(d,) The rank's proposal for the centre."""
     ballot: Mat
-    """(f - 1, d) The first two entries are its votes on the logarithms of the variances. The others are zero."""
+    """(f - 1, d) The rank's votes on the logarithms of the two variances, padded with zeros."""
     echo: Vec
-    """(d,) The part of its proposal that stems from its own rows."""
+    """(d,) The part of the rank's proposal that stems from its own rows."""
     mode: Vec
-    """(d,) Its posterior mode of the last round."""
+    """(d,) The posterior mode of the last round."""
     scales: Vec
-    """(p,) The relative prior deviations of its slopes. For numbers they follow from the first proposals."""
+    """(p,) The relative prior standard deviations of the slopes. In regression, the first proposals determine them."""
     log_weight: float
     """The logarithm of the summed weights in ``x``."""
     updates: int
-    """The rounds in which the screen has used a neighbour."""
+    """The number of rounds in which the screen has used a neighbour."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,11 +70,11 @@ class AdaptiveGossip(Algorithm[State]):
     """Each rank takes its posterior mean around the screened centre, and votes on the variances of that prior."""
 
     local_fits: LocalFits = field(default_factory=dict, compare=False, repr=False)
-    """The models of learning alone, which the last step and the baseline need too."""
+    """A cache of the models that the tasks learn alone. The last step and the baseline share it."""
     posteriors: dict[tuple[int, bytes], OwnPosterior] = field(
         default_factory=dict, init=False, compare=False, repr=False
     )
-    """The decomposed rows by their task and scales. They stay out of the state, which is written to files."""
+    """A cache of posteriors by task and scales. It is not part of the state, because the state is written to files."""
 
     _screens_only_models: ClassVar[bool] = True
 
@@ -83,7 +83,7 @@ class AdaptiveGossip(Algorithm[State]):
         return 1 + ceil(len(FIRST_VOTE) / task.dim), task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start at the model of learning alone, and propose it as the centre unless ``x0`` is a trained model."""
+        """Start at the locally learnt model, and propose it as the centre unless ``x0`` is a trained model."""
         scales = np.ones(count_features(cast(Likelihood, task)), x0.dtype)
         posterior = self._get_posterior(task, scales)
         model = posterior.local.model.astype(x0.dtype)
@@ -102,6 +102,10 @@ class AdaptiveGossip(Algorithm[State]):
 
     @np.errstate(all="ignore")  # A false centre may overflow, and then has no evidence.
     def _update(self, state: State, centre: Vec, messages: Block, is_valid: Mask, task: Task) -> State:
+        """Return the state after conditioning the rank's posterior on the screened ``centre`` (d,).
+
+        The state is unchanged if the screen has used no neighbour, or if the centre has no finite evidence.
+        """
         if not is_valid.any() or np.array_equal(centre, state.proposal):
             return state
         proposals = messages[is_valid, 0]
@@ -129,6 +133,7 @@ class AdaptiveGossip(Algorithm[State]):
         fit_once([task for task in tasks if not task.held_out_rows], self.local_fits)
 
     def _get_posterior(self, task: Task, scales: Vec) -> OwnPosterior:
+        """Return the task's posterior for these ``scales`` (p,), which is created and cached on first use."""
         key = id(task), scales.tobytes()
         if key not in self.posteriors:
             # A screen may judge on held-out rows, and the shared fits have learnt from them.
@@ -140,19 +145,21 @@ class AdaptiveGossip(Algorithm[State]):
 def _estimate_own_share(centre: Vec, proposal: Vec, other_proposals: Mat) -> float:
     """Return the weight, from 0 to 1, that the screen seems to have given to the rank's own proposal.
 
-    A screen that mostly returns that proposal would otherwise let the rank fit its own rows again in every round.
+    A screen that mostly returns the rank's own proposal would otherwise let the rank fit its own rows again in every
+    round.
     """
     sample = slice(None, None, ceil(len(centre) / _SAMPLED_PARAMETERS))
-    others = compute_median(other_proposals[:, sample])
-    difference = proposal[sample] - others
-    share = float((centre[sample] - others) @ difference / (difference @ difference))
+    neighbour_median = compute_median(other_proposals[:, sample])
+    difference = proposal[sample] - neighbour_median
+    share = float((centre[sample] - neighbour_median) @ difference / (difference @ difference))
     return min(share, 1.0) if share > 0 else 0.0
 
 
 def _compute_shrinkage(centre: Vec, model: Vec, intercepts: int) -> Vec:
-    """Return the part (d,) of the centre that its prior takes back: little, unless the tasks have little in common.
+    """Return the amount (d,) by which the centre's prior shrinks it towards zero.
 
-    Without it the centre would fit the noise of unrelated tasks, and drift in directions that no rows determine.
+    The amount is small unless the tasks have little in common. Without this shrinkage the centre would fit the noise of
+    unrelated tasks, and drift in directions that no rows determine.
     """
     slopes = slice(len(centre) - intercepts)
     deviation = model[slopes] - centre[slopes]
@@ -163,12 +170,12 @@ def _compute_shrinkage(centre: Vec, model: Vec, intercepts: int) -> Vec:
 
 
 def _fill_ballot(vote: Vec, model: Vec) -> Mat:
-    """Return the ``vote`` (2,) padded to whole vectors like the ``model``."""
+    """Return the ``vote`` (2,), padded with zeros to a whole number of rows as long as the ``model``."""
     ballot = np.zeros((ceil(len(vote) / len(model)), len(model)), model.dtype)
     ballot.flat[: len(vote)] = vote
     return ballot
 
 
 def _read_votes(ballots: Block) -> Mat:
-    """Return the votes (k, 2) on some ``ballots`` (k, f - 1, d)."""
+    """Return the votes (k, 2) that the ``ballots`` (k, f - 1, d) contain, without their padding."""
     return ballots.reshape(len(ballots), -1)[:, : len(FIRST_VOTE)]

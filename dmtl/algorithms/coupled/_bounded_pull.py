@@ -16,32 +16,32 @@ from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task
 __all__ = ["BoundedPull", "State", "choose_share", "drop_harmful"]
 
 RADIUS = 2.0
-"""in lengths of the rank's own path: two ranks that go opposite ways are that far apart"""
+"""The trust radius in lengths of the rank's own path. Two ranks that move in opposite directions are this far apart."""
 BEYOND = 2.0
-"""times the radius from which on a message is not used at all"""
+"""The distance, as a multiple of the radius, from which on a message is ignored."""
 ERRORS = 2.0
-"""standard errors by which a loss must rise to count as clearly higher"""
+"""The number of standard errors by which a loss must rise to count as clearly higher."""
 CLEAR = 0.05
-"""the relative rise that counts as clear where there are fewer than ``_ROWS`` held-out rows"""
+"""The relative rise of a loss that counts as clear if there are fewer than ``_ROWS`` held-out rows."""
 _ROWS = 8
 HALVINGS = 3
-"""of s in a round, at most: ranks that stop pulling drift apart, and then every pull does harm"""
+"""The most halvings of the strength in a round. Ranks that stop pulling drift apart, and then every pull does harm."""
 _WORST = 1e100
 
 
 class State(NamedTuple):
-    """The model before and after the last training, and what the last round has used."""
+    """The model before and after the last local training, and the trust and the pull of the last round."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     psi: Vec
-    """(d,) the trained model: sent"""
+    """(d,) The model after local training, which is sent."""
     path: Vec
-    """(d,) e, the own updates that the pull has not undone"""
+    """(d,) The sum e of the rank's own updates, less the part that the pull has undone."""
     trust: Vec
-    """(k,) the share of each difference that was used"""
+    """(k,) The share of the difference to each neighbour's model that the last round has used."""
     undone: float
-    """u, the share of the way to its neighbours that the rank has gone in the last round"""
+    """The share u of the distance to its neighbours that the rank has moved in the last round."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class BoundedPull(Algorithm[State]):
     For neural networks prefer 'median-pull': 'teach' stays within the radius, and leaves them worse than alone.
     Unlike 'empirical-bayes' it has no prior and needs no Hessian.
     Update, psi_k being x_k after local training: e_k+ = (1 - u_k) e_k + psi_k - x_k;  R_k = 2 |e_k+|;
-    y_kl = P(psi_l - psi_k);  x_k+ = psi_k + s sum_l w_kl t_kl y_kl;  u_k is the share of the way that this has gone.
+    y_kl = P(psi_l - psi_k);  x_k+ = psi_k + s sum_l w_kl t_kl y_kl;  u_k is the share of the distance that this covers.
     y_kl is the dual of a Huber penalty on the edge, and P projects it on a ball. Among honest ranks x_k - x_l is about
     e_k - e_l, so R_k is the distance of two ranks whose updates are opposite. The ball has the radius R_k or the median
     distance of the neighbours, whichever is less. The trust t_kl falls to 0 between one and two radii, and that of a
@@ -62,7 +62,7 @@ class BoundedPull(Algorithm[State]):
     own updates. Nothing depends on the scale of the loss, of the model or of its updates.
     With held-out rows the rank drops neighbours towards which its loss rises clearly more than towards the others, and
     halves s up to three times while that clearly lowers its loss. It does not take the s with the lowest loss: that
-    ignores what the next training makes of the pull, and is too small.
+    choice ignores what the next training makes of the pull, and is too small.
 
     Message: psi, f = 1.
     Ours. The bounded duals are those of 'network-lasso'.
@@ -72,7 +72,7 @@ class BoundedPull(Algorithm[State]):
     """s, the share of the way in one round, between 0 and 1"""
     adapts: bool = True
     """whether held-out rows may lower s, where there are some"""
-    # These two are not in the repr, which is the key of the checkpoints of a training loop.
+    # The next two settings are not in the repr, which is the key of the checkpoints of a training loop.
     steps: int = field(default=5, repr=False)
     """gradient steps of local training in a round; 0 leaves the training to the caller, as ``dmtl.join`` does"""
     step_size: Schedule | None = field(default=None, repr=False)
@@ -101,25 +101,25 @@ class BoundedPull(Algorithm[State]):
         return {"trust": state.trust}
 
     def acceptance(self, state: State, messages: Block) -> Vec:
-        """Return the trust (k,) that this rank would have in each of ``messages`` (k, 1, d) by its radius alone."""
+        """Return this rank's trust (k,) in each of the ``messages`` (k, 1, d), judged only by the radius."""
         return _trust(_distances(messages[:, 0], state.psi), RADIUS * float(np.linalg.norm(_path(state))))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Move towards the neighbours, then train for the next round."""
         psi = state.psi
         path = _path(state)
-        rows = inbox.messages[:, 0]
+        models = inbox.messages[:, 0]
         trust: Vec = (mix.trust() * inbox.valid * (view.weights[1:] > 0)).astype(np.float64)
-        trust *= _trust_by_distance(psi, path, rows, trust > 0)
-        judges = bool(task.held_out_rows and trust.any())
-        trust = drop_harmful(psi, rows, trust, task) if judges else trust
+        trust *= _trust_by_distance(psi, path, models, trust > 0)
+        can_validate = bool(task.held_out_rows and trust.any())
+        trust = drop_harmful(psi, models, trust, task) if can_validate else trust
         pull = np.zeros_like(psi)
-        for row in np.flatnonzero(trust):
-            pull += float(view.weights[1 + row] * trust[row]) * (rows[row] - psi)
-        share = choose_share(psi, pull, self.strength, task) if judges and self.adapts else self.strength
+        for neighbour in np.flatnonzero(trust):
+            pull += float(view.weights[1 + neighbour] * trust[neighbour]) * (models[neighbour] - psi)
+        share = choose_share(psi, pull, self.strength, task) if can_validate and self.adapts else self.strength
         x = psi + share * pull
-        trained = self._train(x, task, view, 1) if self.steps else psi
-        return State(x, trained, path, trust, share * float(view.weights[1:] @ trust))
+        trained_model = self._train(x, task, view, 1) if self.steps else psi
+        return State(x, trained_model, path, trust, share * float(view.weights[1:] @ trust))
 
     def _finds_copies(self) -> bool:
         return False
@@ -128,29 +128,38 @@ class BoundedPull(Algorithm[State]):
         return False
 
     def _train(self, x: Vec, task: Task, view: View, round_offset: int) -> Vec:
+        """Return the model (d,) after ``steps`` local gradient steps from ``x``."""
         return Training(self.step_size, epochs=1, steps=self.steps).after(x, task, view, round_offset)
 
 
 def _path(state: State) -> Vec:
+    """Return the sum e (d,) of the rank's updates that the pull has not undone, or the trained model if e is zero."""
     path = (1 - state.undone) * state.path + (state.psi - state.x)
     return path if path.any() else state.psi
 
 
-def _distances(rows: Mat, psi: Vec) -> Vec:
-    with np.errstate(over="ignore"):  # a malicious message may be huge
-        return np.array([np.linalg.norm(row - psi) for row in rows], np.float64)
+def _distances(models: Mat, psi: Vec) -> Vec:
+    """Return the Euclidean distances (k,) of the ``models`` (k, d) from the trained model ``psi`` (d,)."""
+    with np.errstate(over="ignore"):  # A malicious message may be huge.
+        return np.array([np.linalg.norm(model - psi) for model in models], np.float64)
 
 
-def _trust_by_distance(psi: Vec, path: Vec, rows: Mat, present: Mask) -> Vec:
-    """Return the trust (k,) in the ``present`` rows, for a radius that is at most their median distance."""
-    distances = np.where(present, _distances(rows, psi), np.inf)
-    near = np.sort(distances[present])
-    radius = min(RADIUS * float(np.linalg.norm(path)), near[(len(near) - 1) // 2] if len(near) else 0.0)
+def _trust_by_distance(psi: Vec, path: Vec, models: Mat, is_present: Mask) -> Vec:
+    """Return the trust (k,) in the neighbours' ``models`` (k, d), which is zero unless ``is_present``.
+
+    The radius is ``RADIUS`` times the length of the ``path``, but at most the median distance of the present models.
+    """
+    distances = np.where(is_present, _distances(models, psi), np.inf)
+    sorted_distances = np.sort(distances[is_present])
+    radius = min(
+        RADIUS * float(np.linalg.norm(path)),
+        sorted_distances[(len(sorted_distances) - 1) // 2] if len(sorted_distances) else 0.0,
+    )
     return _trust(distances, radius)
 
 
 def _trust(distances: Vec, radius: float) -> Vec:
-    """Return the share (k,) of each difference that is used: all within the radius, and nothing far beyond."""
+    """Return the share (k,) of each difference that is used: 1 within the radius, and 0 from ``BEYOND`` radii on."""
     if not radius > 0:
         return np.zeros(len(distances))
     ratios = np.clip(np.nan_to_num(distances / radius, nan=np.inf), 1.0, BEYOND)
@@ -159,36 +168,46 @@ def _trust(distances: Vec, radius: float) -> Vec:
 
 
 def _losses(model: Vec, task: Task) -> Vec:
-    """Return the losses (rows,) of a model on the held-out rows, all of them finite."""
+    """Return the losses (rows,) of a model on the held-out rows, capped so that all are finite."""
     losses: Vec = np.nan_to_num(task.held_out_losses(model[None])[0], nan=_WORST, posinf=_WORST).clip(max=_WORST)
     return losses
 
 
-def _is_worse(losses: Vec, others: Vec) -> bool:
-    """Return whether ``losses`` (rows,) are clearly above ``others``."""
-    rise = losses - others
-    margin = ERRORS * rise.std(ddof=1) / np.sqrt(len(rise)) if len(rise) >= _ROWS else CLEAR * abs(others.mean())
-    return bool(rise.mean() > min(margin, abs(others.mean())))
+def _is_worse(losses: Vec, reference_losses: Vec) -> bool:
+    """Return whether the ``losses`` (rows,) are clearly higher on average than the ``reference_losses``."""
+    rise = losses - reference_losses
+    margin = (
+        ERRORS * rise.std(ddof=1) / np.sqrt(len(rise)) if len(rise) >= _ROWS else CLEAR * abs(reference_losses.mean())
+    )
+    return bool(rise.mean() > min(margin, abs(reference_losses.mean())))
 
 
-def drop_harmful(psi: Vec, rows: Mat, trust: Vec, task: Task) -> Vec:
-    """Return the trust without the neighbours halfway to which the loss is clearly higher than here and for most."""
+def drop_harmful(psi: Vec, models: Mat, trust: Vec, task: Task) -> Vec:
+    """Return the ``trust`` (k,), with zeros for the neighbours whose ``models`` (k, d) harm the held-out loss.
+
+    A neighbour is harmful if the loss after half of the trusted move towards it is clearly higher than the loss at
+    ``psi``, and also than the loss after such a move towards the median neighbour.
+    """
     own_losses = _losses(psi, task)
-    used = np.flatnonzero(trust)
-    halfway_losses = [_losses(psi + float(trust[row] / 2) * (rows[row] - psi), task) for row in used]
-    typical = sorted(halfway_losses, key=np.mean)[(len(halfway_losses) - 1) // 2]
-    kept = trust.copy()
-    kept[used] *= [not (_is_worse(losses, own_losses) and _is_worse(losses, typical)) for losses in halfway_losses]
-    return kept
+    trusted_indices = np.flatnonzero(trust)
+    halfway_losses = [
+        _losses(psi + float(trust[neighbour] / 2) * (models[neighbour] - psi), task) for neighbour in trusted_indices
+    ]
+    median_losses = sorted(halfway_losses, key=np.mean)[(len(halfway_losses) - 1) // 2]
+    new_trust = trust.copy()
+    new_trust[trusted_indices] *= [
+        not (_is_worse(losses, own_losses) and _is_worse(losses, median_losses)) for losses in halfway_losses
+    ]
+    return new_trust
 
 
 def choose_share(psi: Vec, pull: Vec, share: float, task: Task) -> float:
-    """Return a share that is halved for as long as that clearly lowers the loss, a few times at most."""
+    """Return the ``share`` of the ``pull``, halved while that clearly lowers the held-out loss, up to three times."""
     losses = _losses(psi + share * pull, task)
     for _ in range(HALVINGS):
-        nearer = _losses(psi + share / 2 * pull, task)
-        if not _is_worse(losses, nearer):
+        halved_share_losses = _losses(psi + share / 2 * pull, task)
+        if not _is_worse(losses, halved_share_losses):
             break
         share = share / 2
-        losses = nearer
+        losses = halved_share_losses
     return share

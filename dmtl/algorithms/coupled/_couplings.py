@@ -1,4 +1,4 @@
-"""The graph's edge weights in methods whose screen averages the neighbours with mixing weights."""
+"""Helpers that apply the graph's edge weights in methods whose screen averages neighbours with mixing weights."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from dmtl.core.types import Inbox, Mix, View
 __all__ = ["largest", "use_couplings"]
 
 _NONE = (1.0,)
-"""the edge weights of a rank without neighbours; ``max`` takes twice as long with a default"""
+"""The edge weights that stand in for a rank without neighbours. ``max`` with a default would take twice as long."""
 
 
 def largest(view: View) -> float:
-    """Return c, the largest edge weight of this rank, 1 if it has no neighbours."""
+    """Return the largest edge weight c of this rank, or 1 if it has no neighbours."""
     return _find_range(view)[1]
 
 
@@ -26,18 +26,19 @@ def _find_range(view: View) -> tuple[float, float]:
         entries = find_layout(couplings, count_nodes(couplings)).flatten(couplings)
         if len(entries) and entries.min() < entries.max():
             return number(couplings.min()), number(couplings.max())
-        couplings = entries[:1]  # All ranks of a batch have the same, as in most graphs.
+        couplings = entries[:1]  # All edges of the batch have the same weight, as in most graphs.
     weights = couplings.tolist() or _NONE
     return min(weights), max(weights)
 
 
 def use_couplings(mix: Mix, inbox: Inbox, view: View) -> float:
-    """Multiply the mixing weights w by the edge weights a, and return c: then c (x - mix()) = sum_l w_l a_l (x - x_l).
+    """Multiply the mixing weights w of ``mix`` by the edge weights a, and return the largest edge weight c.
 
-    The weights are w a / c. None is larger than before, so ``mix`` stays an average that every screen can take.
+    The new weights are w a / c, so that c (x - mix()) = sum_l w_l a_l (x - x_l). No neighbour's weight is larger than
+    before, so ``mix`` stays an average that every screen can take.
     """
-    least, c = _find_range(view)
-    if least < c:  # equal ones leave the average as it is
-        others = view.weights[1:] * (view.couplings / c)
-        mix.use(inbox.messages, inbox.valid, np.concatenate(([1 - others.sum()], others)))
+    min_weight, c = _find_range(view)
+    if min_weight < c:  # Equal edge weights leave the average unchanged.
+        neighbour_weights = view.weights[1:] * (view.couplings / c)
+        mix.use(inbox.messages, inbox.valid, np.concatenate(([1 - neighbour_weights.sum()], neighbour_weights)))
     return c

@@ -10,29 +10,32 @@ from numpy.typing import NDArray
 __all__ = ["best_weights"]
 
 HALVINGS = 64
+"""The number of bisection steps."""
 Numbers = NDArray[np.floating[Any]]
 
 
-def best_weights(cost: Numbers, here: Numbers, there: Numbers, barrier: float, spread: float) -> Numbers:
-    """Return argmin over w >= 0 of cost w + barrier (spread w^2 / 2 - log(here + w) - log(there + w)).
+def best_weights(cost: Numbers, own_degree: Numbers, peer_degree: Numbers, barrier: float, spread: float) -> Numbers:
+    """Return argmin over w >= 0 of cost w + barrier (spread w^2 / 2 - log(a + w) - log(b + w)) for each edge.
 
-    All arrays are (k,), the result in double precision. ``here`` and ``there``, at least 0, are the degrees of the two
-    ends without this edge; the result is the same, bit for bit, with both swapped. barrier and spread are above 0. The
-    derivative rises with w, and bisection finds its zero.
+    Here a = ``own_degree`` and b = ``peer_degree`` are the degrees of the two ends without this edge, and are at least
+    0. Swapping them gives a bitwise equal result. All arrays are (k,), and the result is in double precision.
+    ``barrier`` and ``spread`` are above 0. The derivative rises with w, and bisection finds its zero.
     """
-    cost, here, there = (np.asarray(numbers, np.float64) for numbers in (cost, here, there))
+    cost, own_degree, peer_degree = (np.asarray(numbers, np.float64) for numbers in (cost, own_degree, peer_degree))
     low, high = np.zeros_like(cost), _upper_bound(cost, 2 * barrier, barrier * spread)
     for _ in range(HALVINGS):
         middle = (low + high) / 2
-        slope = cost + barrier * spread * middle - barrier * (1 / (middle + here) + 1 / (middle + there))
+        slope = cost + barrier * spread * middle - barrier * (1 / (middle + own_degree) + 1 / (middle + peer_degree))
         low, high = np.where(slope > 0, low, middle), np.where(slope > 0, middle, high)
-    rising = (cost * here * there >= barrier * (here + there)) & (here + there > 0)  # derivative at 0
-    return np.where(rising, 0.0, (low + high) / 2)
+    rises_at_zero = (cost * own_degree * peer_degree >= barrier * (own_degree + peer_degree)) & (
+        own_degree + peer_degree > 0
+    )  # The derivative at w = 0 is at least 0.
+    return np.where(rises_at_zero, 0.0, (low + high) / 2)
 
 
 def _upper_bound(cost: Numbers, pull: float, stiffness: float) -> Numbers:
     """Return the positive root of stiffness w^2 + cost w = pull, the best weight if neither end has another edge."""
     root = np.sqrt(cost**2 + 4 * stiffness * pull)
-    # Of two equal expressions the one without cancellation.
+    # Of two equivalent expressions, take the one without cancellation.
     bound: Numbers = np.where(cost > 0, 2 * pull / (np.abs(cost) + root), (root - cost) / (2 * stiffness))
     return bound

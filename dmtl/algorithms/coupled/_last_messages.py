@@ -1,4 +1,4 @@
-"""Common parts of the peer-to-peer methods: last messages, their average by edge weights, confidence in local data."""
+"""Helpers of the peer-to-peer methods: a store of the last messages, their average, and the confidence in data."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ class LastMessages(NamedTuple):
     """The last valid message of every neighbour, however old."""
 
     messages: Block
-    """(k, f, d) 0 where none was received"""
+    """(k, f, d) The messages, with zeros for a neighbour from which none has arrived."""
     received: Mask
-    """(k,) whether one was received from a neighbour that is not absent"""
+    """(k,) Whether a message of each neighbour has arrived, and that neighbour does not count as absent."""
     silence: Counts
-    """(k,) the rounds since each neighbour's last message"""
+    """(k,) The number of rounds since each neighbour's last message."""
 
 
 def none_received(shape: tuple[int, int], x0: Vec, view: View) -> LastMessages:
-    """Return the state before any message; ``shape`` (f, d) is that of a message."""
+    """Return an empty store for messages of the ``shape`` (f, d), with the dtype of ``x0``."""
     neighbours = len(view.sources)
     return LastMessages(np.zeros((neighbours, *shape), x0.dtype), np.zeros(neighbours, np.bool_), start_silence(view))
 
 
 def updated(last: LastMessages, inbox: Inbox, view: View) -> LastMessages:
-    """Replace old messages by the valid ones of this round."""
+    """Return the store with its old messages replaced by the valid ones of this round."""
     valid = inbox.valid
     silence = count_silence(last.silence, valid)
     is_present = (last.received | valid) & ~find_absent(silence, view)
@@ -42,7 +42,7 @@ def updated(last: LastMessages, inbox: Inbox, view: View) -> LastMessages:
 def average(last: LastMessages, mix: Mix, view: View) -> Vec:
     """Return the screen's average (d,) of the neighbours' last messages, with the weights S_kl / D_k of the edges.
 
-    The local vector has the weight of the neighbours from which no message was received, and none otherwise.
+    The rank's own vector gets only the weight of the neighbours from which no message was received.
     """
     weights = np.concatenate(([0.0], view.couplings / view.couplings.sum())).astype(view.couplings.dtype)
     mix.use(last.messages, last.received, weights)
@@ -50,12 +50,12 @@ def average(last: LastMessages, mix: Mix, view: View) -> Vec:
 
 
 def confidence(task: Task, full_rows: int) -> float:
-    """Return c = min(1, m / ``full_rows``), m the task's rows; 1 if either number is 0."""
+    """Return the confidence min(1, m / ``full_rows``) in a task with m training rows, or 1 if either number is 0."""
     return min(1.0, task.training_rows / full_rows) if full_rows and task.training_rows else 1.0
 
 
 def check_peers(name: str, strength: float, full_rows: int) -> None:
-    """Raise ConfigError for a strength or a number of rows out of range."""
+    """Raise ConfigError if ``strength`` or ``full_rows`` of the method called ``name`` is out of range."""
     if not (math.isfinite(strength) and strength >= 0):
         raise ConfigError(f"'{name}' has strength={strength}. It must be a finite number of at least 0.")
     if full_rows < 0:

@@ -1,11 +1,12 @@
-"""The posterior of a task's model, if it deviates from a centre by a normal amount of uncertain size.
+"""The posterior of a task's model under a normal prior around a centre, where the prior's variances are uncertain.
 
 A model has slopes and a *level*, which is the score of the task's mean row. The rows can move the slopes only within
 their span, so one singular value decomposition serves all rounds, and a round is linear in the number of features.
 
-A vote has two logarithms: that of the variance which the deviation of all slopes adds to the score of a standardised
-row, and that of the variance of the level. The agreed vote is the centre of a prior on both. The slopes share their
-variance equally, unless ``estimate_scales`` finds that the tasks differ mainly in a few of them.
+A *vote* is a rank's estimate of two log variances. The first is the variance which the deviation of all slopes adds to
+the score of a standardised row, and the second is the variance of the level. The agreed vote is the centre of a prior
+on both. The slopes share their variance equally, unless ``estimate_scales`` finds that the tasks differ mainly in a few
+of them.
 """
 
 from __future__ import annotations
@@ -29,35 +30,41 @@ from dmtl.data.sparse import dense
 __all__ = ["FIRST_VOTE", "OwnPosterior", "count_features", "estimate_scales", "make_posterior"]
 
 FIRST_VOTE = np.array([1.0, 1.0])
+"""The initial vote on the log variances of the slopes and of the level."""
 
 _SLOPE_GRID = np.log(np.geomspace(1e-3, 1e5, 17))
 _LEVEL_GRID = np.log(np.geomspace(1e-2, 1e8, 11))
 _LOWEST_VOTE = np.array([_SLOPE_GRID[0], _LEVEL_GRID[0]])
 _HIGHEST_VOTE = np.array([_SLOPE_GRID[-1], _LEVEL_GRID[-1]])
 _VOTE_SPREAD = 3 * 1.5**2
-"""A logarithm has Student's distribution around the vote, with three degrees of freedom and the scale 1.5."""
+"""A log variance has a Student's t prior around the vote, with three degrees of freedom and the scale 1.5."""
 _SIGNAL_RATIOS = np.geomspace(1e-3, 1e6, 37)
 _CHOICE_GAIN = 0.7
-"""About what a ridge gains in log evidence by choosing its strength, which ``LocalFit.log_gain`` has subtracted."""
+"""The approximate log evidence that a ridge gains by choosing its strength. ``LocalFit.log_gain`` has subtracted it."""
 _LEAST_SPREAD = 0.01
-"""Every slope keeps this share of the mean spread."""
+"""The smallest prior variance of a slope, as a share of the mean spread of all slopes among the tasks."""
 _USUAL_SPREAD = 3.0
 """Up to this multiple of the median, the spread of a slope among a few tasks counts as chance."""
 _TINY = 1e-300
 
 _FACTORS = np.array([0.2, 1.0, 5.0])
 _LOG_FACTOR_PRIOR = np.log([0.3, 0.4, 0.3])
-"""Classes try only these multiples of the voted variances, because each needs a mode of its own."""
+"""The log prior of ``_FACTORS``.
+
+Classification tries only these multiples of the voted variances, because each needs a mode of its own.
+"""
 _ALONE_VARIANCES = np.geomspace(0.1, 300, 6)
+"""The prior variances among which a classification task chooses its ridge when it learns alone."""
 _LEAST_LEVEL_VARIANCE = 0.4
 _LARGEST_CLASS_VARIANCE = 1000.0
 _SHARPENING = 0.5
-"""The share of what the local model has beyond the mode of a ridge that is added to the mode around a centre."""
+"""The share of the difference between the local model and a ridge's mode that is added to the mode around a centre."""
 _NEWTON_STEPS = 2
 _ALONE_SEARCHES = 3
 _MOST_ROTATED = 200
 """With more axes, the Hessian counts as diagonal along them. That changes the evidence, but not the mode."""
 _STEP_LENGTHS = np.array([0.0, 1.0, 0.3, 0.05, 0.005])
+"""The multiples of a Newton step that the line search tries."""
 
 
 class Conditioned(NamedTuple):
@@ -68,19 +75,19 @@ class Conditioned(NamedTuple):
     model: Vec
     """(d,) The estimate of the posterior mean."""
     vote: Vec
-    """(2,)"""
+    """(2,) The log variances of the slopes and of the level that this rank's rows suggest."""
     log_evidence: float
 
 
 class OwnPosterior(ABC):
-    """A task's training rows along their principal axes, with its model of learning alone."""
+    """The posterior of one task's model, computed along the principal axes of the task's training rows."""
 
     alone_evidence: float
-    """The log evidence of learning alone, on the scale of ``Conditioned.log_evidence``, if all scales are 1."""
+    """The log evidence of the model learnt alone, on the scale of ``Conditioned.log_evidence``, if all scales are 1."""
 
     def __init__(self, task: Likelihood, local: LocalFit, scales: Vec) -> None:
         rows = cast(Observations, task._observations(keeps_sparse=True))
-        self.task = task  # A cache knows the task by its identity, which stays unique while it is kept.
+        self.task = task  # A cache uses the task's id as a key, and this reference keeps the id unique.
         self.local = local
         self._rows = rows
         self._weights = rows.weights / rows.weights.mean() if task.has_noise else rows.weights
@@ -89,14 +96,14 @@ class OwnPosterior(ABC):
         table = dense(rows.x, "strength=auto")[:, : self._features]
         self._mean_row = self._has_level * np.average(table, axis=0, weights=self._weights)
         self._scales = scales[:, None]
-        centred = (table - self._mean_row) * scales
-        _, singular_values, axes = np.linalg.svd(centred * np.sqrt(self._weights)[:, None], full_matrices=False)
+        centred_rows = (table - self._mean_row) * scales
+        _, singular_values, axes = np.linalg.svd(centred_rows * np.sqrt(self._weights)[:, None], full_matrices=False)
         self._axes = axes[singular_values**2 > CANCELLATION * self._weights @ np.square(table * scales).sum(axis=1)]
-        self._prepare(centred @ self._axes.T)
+        self._prepare(centred_rows @ self._axes.T)
 
     @abstractmethod
     def _prepare(self, coordinates: Mat) -> None:
-        """Derive what all rounds need from the ``coordinates`` (m, r) of the centred rows along the axes."""
+        """Precompute the quantities of all rounds from the ``coordinates`` (m, r) of the centred rows on the axes."""
 
     @abstractmethod
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
@@ -107,9 +114,9 @@ class OwnPosterior(ABC):
         plausible_vote = np.minimum(np.maximum(vote, _LOWEST_VOTE), _HIGHEST_VOTE)
         return self._condition(centre.astype(np.float64, copy=False), plausible_vote, last_mode)
 
-    def _to_model(self, along_axes: Mat, level: Vec) -> Vec:
+    def _to_model(self, coordinates: Mat, level: Vec) -> Vec:
         """Return the model (d,) with these coordinates (r, c) of the slopes, and this ``level`` (c,)."""
-        slopes = self._scales * (self._axes.T @ along_axes)
+        slopes = self._scales * (self._axes.T @ coordinates)
         return np.concatenate((slopes.ravel(), level - self._mean_row @ slopes)) if self._has_level else slopes.ravel()
 
     def _to_coordinates(self, model: Vec) -> tuple[Mat, Vec]:
@@ -129,28 +136,32 @@ class _OfNumbers(OwnPosterior):
         targets = self._rows.y - self._level
         self._squares = weights @ coordinates**2
         self._fitted = (weights * targets) @ coordinates / self._squares
-        unexplained = weights @ (targets - coordinates @ self._fitted) ** 2
-        self._unexplained = unexplained + CANCELLATION * weights @ self._rows.y**2 + _TINY
+        residual_squares = weights @ (targets - coordinates @ self._fitted) ** 2
+        self._unexplained = residual_squares + CANCELLATION * weights @ self._rows.y**2 + _TINY
         self._residual_shares = self._compute_residual_shares(np.exp(_SLOPE_GRID) / max(self._features, 1))
         self._level_variances = np.exp(_LEVEL_GRID) + 1 / self._count
         self._log_volumes = self._compute_log_volumes(self._residual_shares)
         self.alone_evidence = self._compute_ridge_evidence() + max(self.local.log_gain + _CHOICE_GAIN, 0.0)
 
     def _compute_residual_shares(self, variances: Vec) -> Mat:
-        """Return the share (g, r) of a residual that stays along each axis, for each of the ``variances`` (g,)."""
+        """Return the unfitted share (g, r) of a residual on each axis, for each of the ``variances`` (g,)."""
         shares: Mat = 1 / (1 + variances[:, None] * self._squares)
         return shares
 
     def _compute_log_volumes(self, residual_shares: Mat) -> Mat:
         """Return the log determinants (g, l) of the targets' covariance, for the variances of slopes and of level."""
-        log_volumes: Mat = np.log(self._level_variances) - np.log(residual_shares).sum(axis=1)[:, None]
-        return log_volumes
+        log_determinants: Mat = np.log(self._level_variances) - np.log(residual_shares).sum(axis=1)[:, None]
+        return log_determinants
 
-    def _compute_log_evidence(self, residual_shares: Mat, log_volumes: Mat, residuals: Vec, level: float) -> Mat:
-        """Return the log evidence (g, l) if the least-squares fit is ``residuals`` (r,) and a ``level`` away."""
+    def _compute_log_evidence(self, residual_shares: Mat, log_determinants: Mat, residuals: Vec, level: float) -> Mat:
+        """Return the log evidence (g, l) on the grid of variances.
+
+        The least-squares fit differs from the prior mean by ``residuals`` (r,) in the slopes, and by ``level`` in the
+        level.
+        """
         squares = self._unexplained + residual_shares @ (self._squares * residuals**2)
         misfits = self._count * np.log(squares[:, None] + level**2 / self._level_variances)
-        log_evidence: Mat = -(misfits + log_volumes) / 2
+        log_evidence: Mat = -(misfits + log_determinants) / 2
         return log_evidence
 
     def _compute_ridge_evidence(self) -> float:
@@ -161,12 +172,12 @@ class _OfNumbers(OwnPosterior):
         return float(normalise(log_evidence.reshape(1, -1))[1][0])
 
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
-        along_axes, (level,) = self._to_coordinates(centre)
-        residuals = self._fitted - along_axes[:, 0]
+        coordinates, (level,) = self._to_coordinates(centre)
+        residuals = self._fitted - coordinates[:, 0]
         level_residual = self._level - level
         log_evidence = self._compute_log_evidence(self._residual_shares, self._log_volumes, residuals, level_residual)
-        largest = log_evidence.max()
-        weights = np.exp(log_evidence - largest) * _weigh_grid(_LEVEL_GRID, vote[1])
+        max_log_evidence = log_evidence.max()
+        weights = np.exp(log_evidence - max_log_evidence) * _weigh_grid(_LEVEL_GRID, vote[1])
         weights *= _weigh_grid(_SLOPE_GRID, vote[0])[:, None]
         total = weights.sum()
         slope_weights = weights.sum(axis=1) / total
@@ -175,11 +186,11 @@ class _OfNumbers(OwnPosterior):
         level_move = level_residual * (1 - level_weights @ (1 / self._level_variances) / self._count)
         model = centre + self._to_model(move[:, None], level_move)
         own_vote = np.array([slope_weights @ _SLOPE_GRID, level_weights @ _LEVEL_GRID])
-        return Conditioned(model, model, own_vote, float(largest + np.log(total)))
+        return Conditioned(model, model, own_vote, float(max_log_evidence + np.log(total)))
 
 
 def _weigh_grid(grid: Vec, vote: float) -> Vec:
-    """Return the prior probabilities of a ``grid`` of logarithms, given the ``vote`` on them."""
+    """Return the prior probabilities of a ``grid`` of log variances, which are centred on the ``vote``."""
     densities: Vec = (_VOTE_SPREAD + (grid - vote) ** 2) ** -2
     probabilities: Vec = densities / densities.sum()
     return probabilities
@@ -189,21 +200,22 @@ class _Modes(NamedTuple):
     """The posterior modes under g priors."""
 
     deviations: Block
-    """(g, r + 1, c) From the centre, along the axes and then along the level."""
+    """(g, r + 1, c) The deviations of the modes from the centre, along the axes and then along the level."""
     log_evidence: Vec
-    """(g,)"""
+    """(g,) The log evidence of each prior."""
     level_variances: Vec
     """(g,) The posterior variance of the level of a class."""
 
 
 class _OfClasses(OwnPosterior):
-    """Laplace's approximation for classes, with a Hessian that is a Kronecker product of rows and classes.
+    """Laplace's approximation for classification, with a Hessian that is a Kronecker product over rows and classes.
 
     Where the rows can be separated, that approximation fails in three ways, and each has its correction.
 
     * A centre to which the rows have contributed fits them too well, so the votes would fall towards one model for
       all. The variance of a slope is therefore at least one over the number of rows, as with ``strength=1``.
-    * The mode is much vaguer than the posterior mean. A part of the local model's lead over its own mode is added.
+    * The mode is much less confident than the posterior mean. A part of the difference between the local model and the
+      mode of its ridge is therefore added.
     * The evidence is far too low, and cannot be compared with that of the local model. Learning alone therefore
       counts with the evidence of its ridge, in the same approximation.
     """
@@ -214,12 +226,12 @@ class _OfClasses(OwnPosterior):
         self._labels = rows.y[:, None] if classes == 1 else np.eye(classes)[rows.y.astype(np.int64)]
         self._design = np.column_stack((coordinates, np.full(len(coordinates), float(self._has_level))))
         self._least_variance = max(self._features, 1) / self._weights.sum()
-        no_scores = np.zeros(self._labels.shape)
+        zero_scores = np.zeros(self._labels.shape)
         deviation = np.zeros((self._design.shape[1], classes))
         ridges = []
         for variance in _ALONE_VARIANCES:
             for _ in range(_ALONE_SEARCHES):
-                ridge = self._find_modes(no_scores, np.array([variance, LEVEL_VAR]), np.ones(1), deviation)
+                ridge = self._find_modes(zero_scores, np.array([variance, LEVEL_VAR]), np.ones(1), deviation)
                 (deviation,) = ridge.deviations
             ridges.append((float(ridge.log_evidence[0]), deviation))
         self.alone_evidence, deviation = max(ridges, key=lambda ridge: ridge[0])
@@ -227,9 +239,9 @@ class _OfClasses(OwnPosterior):
 
     def _condition(self, centre: Vec, vote: Vec, last_mode: Vec) -> Conditioned:
         scores = self._rows.x @ centre.reshape(self._rows.x.shape[1], -1)
-        least = np.array([self._least_variance, _LEAST_LEVEL_VARIANCE])
-        variances = np.maximum(np.minimum(np.exp(vote), _LARGEST_CLASS_VARIANCE), least)
-        factors = np.maximum(_FACTORS, least[0] / variances[0])
+        min_variances = np.array([self._least_variance, _LEAST_LEVEL_VARIANCE])
+        variances = np.maximum(np.minimum(np.exp(vote), _LARGEST_CLASS_VARIANCE), min_variances)
+        factors = np.maximum(_FACTORS, min_variances[0] / variances[0])
         modes = self._find_modes(scores, variances, factors, np.vstack(self._to_coordinates(last_mode - centre)))
         (weights,), (log_evidence,) = normalise((modes.log_evidence + _LOG_FACTOR_PRIOR)[None])
         deviation = np.tensordot(weights, modes.deviations, 1)
@@ -239,7 +251,7 @@ class _OfClasses(OwnPosterior):
         return Conditioned(mode, mode + self._sharpening, own_vote, float(log_evidence))
 
     def _find_modes(self, scores: Mat, variances: Vec, factors: Vec, start: Mat) -> _Modes:
-        """Approach the modes around a centre with these ``scores`` (m, c), for multiples of the ``variances`` (2,).
+        """Approximate the modes around a centre with these ``scores`` (m, c), for ``factors`` times ``variances``.
 
         All searches begin at the deviation ``start`` (r + 1, c), or at the centre if that is likelier, and share the
         Hessian there. A few steps suffice, because the next round goes on from their result.
@@ -265,11 +277,13 @@ class _OfClasses(OwnPosterior):
         return _Modes(points * scales[:, None], log_evidence, level_variances)
 
     def _decompose_hessian(self, design: Mat, scores: Mat) -> tuple[Mat, Mat, Mat]:
-        """Return the eigenvectors of the factors of rows and of classes, and the eigenvalues (r + 1, c) of both."""
+        """Return the eigenvectors of the Hessian's row factor and class factor, and its eigenvalues (r + 1, c)."""
         probabilities = np.nan_to_num(self._predict(scores))  # A decomposition must get finite numbers.
-        weighted = self._weights[:, None] * probabilities
-        row_curvatures = (weighted * (1 - probabilities)).sum(axis=1)
-        class_factor = (np.diag(weighted.sum(axis=0)) - weighted.T @ probabilities) / (row_curvatures.sum() + _TINY)
+        weighted_probabilities = self._weights[:, None] * probabilities
+        row_curvatures = (weighted_probabilities * (1 - probabilities)).sum(axis=1)
+        class_factor = (np.diag(weighted_probabilities.sum(axis=0)) - weighted_probabilities.T @ probabilities) / (
+            row_curvatures.sum() + _TINY
+        )
         if design.shape[1] > _MOST_ROTATED:
             row_values = row_curvatures @ design**2
             row_axes = np.eye(design.shape[1])
@@ -279,7 +293,7 @@ class _OfClasses(OwnPosterior):
         return row_axes, class_axes, np.outer(np.maximum(row_values, 0), class_values.clip(0, 1))
 
     def _predict(self, scores: Block) -> Block:
-        """Return the probabilities (..., m, c) of the classes; of two classes, that of the second."""
+        """Return the class probabilities (..., m, c). With two classes, only the second one's is returned."""
         probabilities: Block = np.exp(scores - _compute_log_normalisers(scores)[..., None])
         return probabilities
 
@@ -294,8 +308,8 @@ def _compute_log_normalisers(scores: Block) -> Mat:
     """Return log sum exp of the ``scores`` (..., m, c) of each row. Of two classes, the first has the score zero."""
     if scores.shape[-1] == 1:
         return np.logaddexp(0.0, scores[..., 0])
-    largest = scores.max(axis=-1)
-    log_normalisers: Mat = largest + np.log(np.exp(scores - largest[..., None]).sum(axis=-1))
+    max_scores = scores.max(axis=-1)
+    log_normalisers: Mat = max_scores + np.log(np.exp(scores - max_scores[..., None]).sum(axis=-1))
     return log_normalisers
 
 
@@ -304,13 +318,14 @@ def count_features(task: Likelihood) -> int:
     return int(cast(Observations, task._observations(keeps_sparse=True)).x.shape[1]) - bool(task.intercepts)
 
 
-def estimate_scales(own_slopes: Vec, other_slopes: Mat) -> Vec:
-    """Return the relative prior deviations (p,) of the slopes, from how those of the local models (k, p) differ.
+def estimate_scales(own_slopes: Vec, neighbour_slopes: Mat) -> Vec:
+    """Return the relative prior standard deviations (p,) of the slopes, from their spread among the local models.
 
-    Their mean square is 1. A minority of false models moves each spread only within those of the honest ones.
+    ``own_slopes`` is (p,), and the neighbours' slopes are (k, p). The mean square of the result is 1. A minority of
+    false models can move each spread only within the range of the honest models.
     """
-    centre = compute_median(np.vstack((own_slopes, other_slopes)))
-    spreads = compute_median(np.square(other_slopes - centre, dtype=np.float64))
+    centre = compute_median(np.vstack((own_slopes, neighbour_slopes)))
+    spreads = compute_median(np.square(neighbour_slopes - centre, dtype=np.float64))
     if not 0 < spreads.sum() < np.inf:
         return np.ones(len(spreads))
     variances = np.maximum(spreads, np.fmax(_USUAL_SPREAD * compute_median(spreads), _LEAST_SPREAD * spreads.mean()))
@@ -319,5 +334,5 @@ def estimate_scales(own_slopes: Vec, other_slopes: Mat) -> Vec:
 
 
 def make_posterior(task: Likelihood, local: LocalFit, scales: Vec) -> OwnPosterior:
-    """Decompose the training rows of a linear task of numbers or classes, for slopes with these ``scales`` (p,)."""
+    """Return the posterior of a linear regression or classification task, for slopes with these ``scales`` (p,)."""
     return _OfNumbers(task, local, scales) if task.has_noise else _OfClasses(task, local, scales)

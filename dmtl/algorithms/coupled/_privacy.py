@@ -46,20 +46,21 @@ def sensitivity(clip: float, rows: int) -> float:
 def scale(clip: float, rows: int, epsilon: float, delta: float) -> float:
     """Return the scale of the noise that makes one clipped mean gradient (epsilon, delta)-private.
 
-    delta = 0: scale of the Laplace mechanism, s / epsilon, s the sensitivity in the 1-norm. Else standard deviation of
-    the Gaussian mechanism, s sqrt(2 log(1.25 / delta)) / epsilon, s that in the 2-norm; for epsilon below 1.
+    For delta = 0 this is the scale s / epsilon of the Laplace mechanism, where s is the sensitivity in the 1-norm.
+    Otherwise it is the standard deviation s sqrt(2 log(1.25 / delta)) / epsilon of the Gaussian mechanism, where s is
+    the sensitivity in the 2-norm, and epsilon must be below 1.
     """
-    most = sensitivity(clip, rows)
-    return most / epsilon if delta == 0 else most * math.sqrt(2 * math.log(1.25 / delta)) / epsilon
+    max_change = sensitivity(clip, rows)
+    return max_change / epsilon if delta == 0 else max_change * math.sqrt(2 * math.log(1.25 / delta)) / epsilon
 
 
 def noise(view: View, width: float, delta: float, x: Vec, gradient: Vec) -> Vec:
-    """Draw the noise (d,) for a gradient at ``x``: Laplace for delta = 0, else Gaussian; ``width`` is its scale."""
+    """Draw the noise (d,) of scale ``width`` for a ``gradient`` at ``x``: Laplace if delta = 0, or else Gaussian."""
     key = _KEY.get()
     if key == b"":
         rng = view.rng(Purpose.PRIVACY)
         return (rng.normal(0.0, width, len(x)) if delta else rng.laplace(0.0, width, len(x))).astype(x.dtype)
-    # A batch of nodes cannot be turned into bytes, so its members come here one by one and share no noise.
+    # A batch of nodes cannot be turned into bytes, so its nodes run this code one by one and share no noise.
     release = (
         f"noise {view.seed} {view.rank} {view.round} {width} {delta} ".encode() + np.array([x, gradient]).tobytes()
     )
@@ -67,18 +68,23 @@ def noise(view: View, width: float, delta: float, x: Vec, gradient: Vec) -> Vec:
     words = np.frombuffer(stream.digest(16 * len(x)), "<u8").reshape(2, -1)
     first, second = ((words >> np.uint64(11)) + 1.0) / 2**53  # Uniform in (0, 1].
     # These are the transform of Box and Muller, and the difference of two exponential variables.
-    unit: Vec = np.sqrt(-2 * np.log(first)) * np.cos(2 * np.pi * second) if delta else np.log(first / second)
-    return (width * unit).astype(x.dtype)
+    unit_noise: Vec = np.sqrt(-2 * np.log(first)) * np.cos(2 * np.pi * second) if delta else np.log(first / second)
+    return (width * unit_noise).astype(x.dtype)
 
 
 def spent(epsilon: float, delta: float, updates: int, slack: float = 0.0) -> tuple[float, float]:
-    """Return the (epsilon, delta) of ``updates`` releases together, each (``epsilon``, ``delta``)-private.
+    """Return the total (epsilon, delta) of ``updates`` releases, each of which is (``epsilon``, ``delta``)-private.
 
-    slack = 0: the sums (basic composition). Above 0: epsilon sqrt(2 u log(1 / slack)) + u epsilon (e^epsilon - 1) and
-    u delta + slack (advanced composition), or the sums where their epsilon is the smaller one.
+    For slack = 0 the result is the two sums (basic composition). For slack > 0 and u updates it is epsilon sqrt(2 u
+    log(1 / slack)) + u epsilon (e^epsilon - 1) and u delta + slack (advanced composition), unless the sums have the
+    smaller epsilon.
     """
-    plain = updates * epsilon
+    basic_epsilon = updates * epsilon
     if slack <= 0:
-        return plain, updates * delta
-    strong = epsilon * math.sqrt(2 * updates * math.log(1 / slack)) + plain * math.expm1(epsilon)
-    return (strong, updates * delta + slack) if strong < plain else (plain, updates * delta)
+        return basic_epsilon, updates * delta
+    advanced_epsilon = epsilon * math.sqrt(2 * updates * math.log(1 / slack)) + basic_epsilon * math.expm1(epsilon)
+    return (
+        (advanced_epsilon, updates * delta + slack)
+        if advanced_epsilon < basic_epsilon
+        else (basic_epsilon, updates * delta)
+    )

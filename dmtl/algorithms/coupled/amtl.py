@@ -16,16 +16,16 @@ from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 __all__ = ["AMTL", "State"]
 
 WINDOW = 5
-"""Number of rounds over which the dynamic step averages the delay."""
+"""The number of rounds over which the dynamic step averages the delay."""
 
 
 class State(NamedTuple):
     """The model, and the delays of the last rounds."""
 
     x: Vec
-    """(d,)"""
+    """(d,) The model."""
     delays: Vec
-    """(5,) age of the oldest message in each of the last rounds, the newest last; 0 before the first round"""
+    """(5,) The age of the oldest message in each of the last rounds, with the newest round last. It starts at 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ class AMTL(Algorithm[State]):
     r"""Asynchronous steps on the objective of 'laplacian'; for the trace norm of the AMTL paper use 'trace-norm'.
 
     This method takes only the relaxed and dynamic steps from Baytas et al. Their method for non-smooth penalties is
-    form=asynchronous of 'trace-norm' and 'joint-sparse', which these take by themselves on asynchronous ranks.
+    form=asynchronous of 'trace-norm' and 'joint-sparse', which both choose automatically on asynchronous ranks.
 
     Problem: min sum_k f_k(x_k) + (strength / 2) sum_{edges kl} w_kl a_kl |x_k - x_l|^2, that of 'laplacian', w the
     mixing weights and a the graph's edge weights (1 if none).
@@ -91,9 +91,9 @@ class AMTL(Algorithm[State]):
         x, delays, age = state.x, state.delays, inbox.age
         strength = self.strength * use_couplings(mix, inbox, view)
         if self.staleness:
-            late = age > self.staleness
-            mix.reject(late)
-            age = age[~late]
+            is_late = age > self.staleness
+            mix.reject(is_late)
+            age = age[~is_late]
         if self.dynamic:
             delays = np.append(delays[1:], age.max(initial=0).astype(delays.dtype))
         mu = step_size(self.step_size, view.round, task, 2 * strength)
@@ -101,5 +101,5 @@ class AMTL(Algorithm[State]):
         return State(x - share * mu * (task.grad(x, view.batch()) + strength * (x - mix())), delays)
 
     def _factor(self, delays: Vec) -> float:
-        """Return c."""
+        """Return the factor c by which the mean delay lengthens a dynamic step, or 1 without ``dynamic``."""
         return math.log(max(float(delays.mean()), 10.0)) if self.dynamic else 1.0

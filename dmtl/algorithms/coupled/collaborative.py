@@ -21,13 +21,13 @@ class State(NamedTuple):
     """The model, the local copies of the neighbours' models, and the ADMM variables of each edge."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     copies: Mat
-    """(k, d) local copy of each neighbour's model"""
+    """(k, d) The local copy of each neighbour's model."""
     anchors: Block
-    """(k, 2, d) for each edge the points Z - Lambda / rho of the local model and of the neighbour's"""
+    """(k, 2, d) For each edge, the ADMM points Z - Lambda / rho of the local model and of the neighbour's model."""
     silence: Counts
-    """(k,) the rounds since each neighbour's last message"""
+    """(k,) The number of rounds since each neighbour's last message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,11 +45,11 @@ class Collaborative(Algorithm[State]):
     which sum to 0 over the ends of an edge. It converges to the exact minimiser for every convex f_k and rho > 0.
     An edge without a message keeps its anchors, so random links or ``gossip`` give the paper's asynchronous form: with
     ``gossip`` only pairs of ranks that propose to each other exchange models, as in 'pairwise-gossip'. The limit is the
-    same (Wei and Ozdaglar, 2013), and was measured to be, to 1e-8, with single messages lost. A neighbour that has
-    never spoken, or not for most of the run, is absent: the anchors of its edge follow the local model.
-    Differences from the paper: the proximal map replaces its local solver, and reflections replace copies and duals,
-    which halves the messages; pairs meet in rounds; c_k. It asks no screen: a malicious message moves a model in
-    proportion to its size, without a bound.
+    same (Wei and Ozdaglar, 2013), and was measured to be, to 1e-8, with single messages lost. A neighbour that has sent
+    nothing, ever or for most of the run, is absent: the anchors of its edge follow the local model. Differences from
+    the paper: the proximal map replaces its local solver, and reflections replace copies and duals, which halves the
+    messages; pairs meet in rounds; c_k. It does not use a screen: a malicious message moves a model in proportion to
+    its size, without a bound.
 
     Message: the reflections of x and of the copy of the neighbour's model, one message per edge, f = 2; with gossip one
     number more in each: 1 if the rank proposes to this neighbour.
@@ -81,11 +81,11 @@ class Collaborative(Algorithm[State]):
             raise ConfigError(f"'collaborative' has theta={self.theta}. It must be above 0 and at most 1.")
 
     def exposure(self) -> str:
-        """Models and copies are used as received."""
+        """Describe the exposure to attacks: models and copies are used as received."""
         return "has no bound on the effect of a malicious message."
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """(2, d): the reflections of both models of an edge, the sender's first; with gossip one number more."""
+        """Return (2, d) for the reflections of an edge's two models, the sender's first. Gossip adds one column."""
         return 2, task.dim + self.gossip
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -98,19 +98,19 @@ class Collaborative(Algorithm[State]):
         reflections = 2 * models - state.anchors
         if not self.gossip:
             return reflections
-        chosen = np.equal(view.targets, proposal(view)).astype(reflections.dtype)
-        marks = np.broadcast_to(chosen[:, None, None], (len(reflections), 2, 1))
-        return np.concatenate((reflections, marks), axis=2)
+        partner_flags = np.equal(view.targets, proposal(view)).astype(reflections.dtype)
+        flag_column = np.broadcast_to(partner_flags[:, None, None], (len(reflections), 2, 1))
+        return np.concatenate((reflections, flag_column), axis=2)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Move the anchors of the edges with a message, then solve the local problem."""
-        used, reflections = inbox.valid, inbox.messages
+        is_used, reflections = inbox.valid, inbox.messages
         if self.gossip:
-            used = used & np.equal(view.sources, proposal(view)) & (reflections[:, 0, -1] == 1)
+            is_used = is_used & np.equal(view.sources, proposal(view)) & (reflections[:, 0, -1] == 1)
             reflections = reflections[:, :, :-1]
         anchors = state.anchors.copy()
-        # Reversed: the sender's model comes first in its message, and second in the local anchors.
-        anchors[used] += self.theta * (reflections[used, ::-1] - anchors[used])
+        # The order is reversed, because the sender's model comes first in its message and second in the anchors.
+        anchors[is_used] += self.theta * (reflections[is_used, ::-1] - anchors[is_used])
         silence = count_silence(state.silence, inbox.valid)
         anchors = np.where(find_absent(silence, view)[:, None, None], state.x, anchors)
         return self._solve_local(state.x, anchors, silence, task, view)
@@ -120,12 +120,12 @@ class Collaborative(Algorithm[State]):
         prox = cast(Proximable, task).prox
         if not view.couplings.any():
             return State(prox(x, self.rho), anchors[:, 1], anchors, silence)
-        half = self.strength * view.couplings / 2
-        through = half * self.rho / (half + self.rho)
-        """(k,) weight of the neighbour's anchor in the problem for the model alone"""
-        weight = float(through.sum()) + self.rho * len(anchors)
-        centre = (through @ anchors[:, 1] + self.rho * anchors[:, 0].sum(axis=0)) / weight
-        fit = float(view.couplings.sum()) * confidence(task, self.full_rows)
-        x = prox(centre.astype(x.dtype, copy=False), weight / fit)
-        share = (half / (half + self.rho))[:, None]
+        half_couplings = self.strength * view.couplings / 2
+        anchor_weights = half_couplings * self.rho / (half_couplings + self.rho)
+        """(k,) The weight of each neighbour's anchor once the copies are eliminated."""
+        weight = float(anchor_weights.sum()) + self.rho * len(anchors)
+        centre = (anchor_weights @ anchors[:, 1] + self.rho * anchors[:, 0].sum(axis=0)) / weight
+        loss_weight = float(view.couplings.sum()) * confidence(task, self.full_rows)
+        x = prox(centre.astype(x.dtype, copy=False), weight / loss_weight)
+        share = (half_couplings / (half_couplings + self.rho))[:, None]
         return State(x, share * x + (1 - share) * anchors[:, 1], anchors, silence)

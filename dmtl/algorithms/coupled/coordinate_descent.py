@@ -28,11 +28,11 @@ class State(NamedTuple):
     """The model, the last messages of the neighbours, and the number of updates."""
 
     x: Vec
-    """(d,) the model: sent"""
+    """(d,) The model, which is sent."""
     received: LastMessages
-    """the neighbours' last models"""
+    """The neighbours' last models."""
     updates: int
-    """updates made so far, each of which has cost epsilon"""
+    """The number of updates so far. With differential privacy, each has cost epsilon."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +105,7 @@ class PrivateCoordinateDescent(Algorithm[State]):
 
     @property
     def recovery(self) -> Recovery:
-        """To start again would spend the privacy budget twice."""
+        """The reaction to a lost rank. A private run stops, because a restart would spend the privacy budget twice."""
         return Recovery.RESTARTS if self.epsilon is None else Recovery.STOPS
 
     def _check_privacy(self, name: str, epsilon: float) -> None:
@@ -128,7 +128,7 @@ class PrivateCoordinateDescent(Algorithm[State]):
 
     @property
     def needs(self) -> Needs:
-        """Undirected links; with an epsilon a task that clips the gradient of each row."""
+        """The requirements: undirected links and, with an epsilon, a task that clips the gradient of each row."""
         return Needs.UNDIRECTED if self.epsilon is None else Needs.UNDIRECTED | Needs.CLIPPING
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -136,27 +136,29 @@ class PrivateCoordinateDescent(Algorithm[State]):
         return State(x0, none_received(self.message_shape(task), x0, view), 0)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Store the messages, and if awake take a step on the local block."""
-        received = updated(state.received, inbox, view)
-        exhausted = 0 < self.updates <= state.updates
-        if exhausted or (self.wake < 1 and view.rng(Purpose.WAKE).random() >= self.wake):
-            return state._replace(received=received)
+        """Store the messages and, if the rank is awake, take a gradient step on its own model."""
+        last_messages = updated(state.received, inbox, view)
+        is_exhausted = 0 < self.updates <= state.updates
+        if is_exhausted or (self.wake < 1 and view.rng(Purpose.WAKE).random() >= self.wake):
+            return state._replace(received=last_messages)
         c = confidence(task, self.full_rows)
-        slope, strength = c * self._gradient(state.x, task, view), 0.0
+        gradient, strength = c * self._gradient(state.x, task, view), 0.0
         if view.couplings.any():
             strength = self.strength
-            slope = slope + strength * (state.x - average(received, mix, view))
-        return State(state.x - self._step(strength, c, task, view) * slope, received, state.updates + 1)
+            gradient = gradient + strength * (state.x - average(last_messages, mix, view))
+        return State(state.x - self._step(strength, c, task, view) * gradient, last_messages, state.updates + 1)
 
     def _gradient(self, x: Vec, task: Task, view: View) -> Vec:
+        """Return the gradient (d,) of the loss. With an epsilon, each row's gradient is clipped and noise is added."""
         if self.epsilon is None:
             return task.grad(x, view.batch())
-        rows = cast(Clipping, task)
-        width = scale(self.clip, rows.training_rows, self.epsilon, self.delta)
-        clipped = rows.clipped_grad(x, self.clip, 2 if self.delta else 1)
-        return clipped + noise(view, width, self.delta, x, clipped)
+        clipping_task = cast(Clipping, task)
+        noise_scale = scale(self.clip, clipping_task.training_rows, self.epsilon, self.delta)
+        clipped_gradient = clipping_task.clipped_grad(x, self.clip, 2 if self.delta else 1)
+        return clipped_gradient + noise(view, noise_scale, self.delta, x, clipped_gradient)
 
     def _step(self, strength: float, c: float, task: Task, view: View) -> float:
+        """Return the scheduled step size, or by default 1 / (strength + c L) for the confidence ``c``."""
         if self.step_size is not None:
             return rate(self.step_size, view.round)
         return 1 / (strength + c * cast(Smooth, task).smoothness)

@@ -20,11 +20,11 @@ class State(NamedTuple):
     """The mixed model, the adapted model and the mixing weights."""
 
     x: Vec
-    """(d,) the model, after the last mixing"""
+    """(d,) The model after the last mixing."""
     u: Vec
-    """(d,) x - mu grad f(x): sent"""
+    """(d,) The adapted model x - mu grad f(x), which is sent."""
     logits: Mat
-    """(layers, 1 + k) of the weights, that of the local model first"""
+    """(layers, 1 + k) The logits of the mixing weights. The first column belongs to the local model."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,15 +69,19 @@ class CrossStitch(Algorithm[State]):
             raise ConfigError(f"'cross-stitch' has rate={self.rate}. rate is a finite number of at least 0.")
 
     def exposure(self) -> str:
-        """Return that a weight does not limit the size of a message."""
+        """Describe the exposure to attacks: a weight does not limit the size of a message."""
         return "has no bound on the effect of a message that has any weight."
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` and take one gradient step."""
-        others = view.weights[1:].astype(np.float64)
-        rest = others.sum()
-        shares = np.append(self.own, (1 - self.own) * others / rest) if rest > 0 else np.append(1.0, 0 * others)
-        with np.errstate(divide="ignore"):  # a share of 0 stays 0
+        neighbour_weights = view.weights[1:].astype(np.float64)
+        neighbour_total = neighbour_weights.sum()
+        shares = (
+            np.append(self.own, (1 - self.own) * neighbour_weights / neighbour_total)
+            if neighbour_total > 0
+            else np.append(1.0, 0 * neighbour_weights)
+        )
+        with np.errstate(divide="ignore"):  # A share of 0 gets the logit -inf, and so stays 0.
             logits = np.tile(np.log(shares), (len(_list_slices(task)), 1))
         return State(x0, x0 - self._mu(task, view, 0) * task.grad(x0, view.batch()), logits)
 
@@ -88,19 +92,22 @@ class CrossStitch(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Mix, take a gradient step, and update the weights by the same gradient."""
         trust = np.append(1.0, np.where(inbox.valid, mix.trust(), 0))
-        used = np.flatnonzero(trust)
-        u, slices = inbox.rows[0][used], _list_slices(task)
-        weights = softmax(state.logits[:, used]) * trust[used]
+        trusted_indices = np.flatnonzero(trust)
+        u, slices = inbox.rows[0][trusted_indices], _list_slices(task)
+        weights = softmax(state.logits[:, trusted_indices]) * trust[trusted_indices]
         weights /= weights.sum(axis=1, keepdims=True)
         x = np.concatenate([share @ u[:, layer] for share, layer in zip(weights, slices, strict=True)])
         x = x.astype(state.x.dtype)
         g, mu, logits = task.grad(x, view.batch(1)), self._mu(task, view, 1), state.logits.copy()
-        slopes = np.array([(u[:, layer] - x[layer]) @ g[layer] for layer in slices], np.float64, like=x)
-        logits[:, used] -= self.rate * mu * weights * slopes
+        logit_gradients = np.array([(u[:, layer] - x[layer]) @ g[layer] for layer in slices], np.float64, like=x)
+        logits[:, trusted_indices] -= self.rate * mu * weights * logit_gradients
         return State(x, x - mu * g, logits)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """The weights by layer, the local one first; their mean over layers, as shares of the largest, is the trust."""
+        """Return the mixing weights by layer, with the local one first, and the trust in each neighbour.
+
+        The trust is the mean of a weight over the layers, relative to the largest such mean.
+        """
         weights = softmax(state.logits)
         mean = weights.mean(axis=0)
         return {"weights": weights, "trust": mean[1:] / mean.max()}
@@ -110,7 +117,7 @@ class CrossStitch(Algorithm[State]):
 
 
 def _list_slices(task: Task) -> list[slice]:
-    """Return the parameters of each layer."""
+    """Return the slice of each layer in the parameter vector. A task without layers counts as one layer."""
     return [layer.where for layer in task.layers.values()] or [slice(0, task.dim)]
 
 

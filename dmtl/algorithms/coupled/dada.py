@@ -22,11 +22,11 @@ class State(NamedTuple):
     """The model, the weights of this rank's edges, and its weighted loss."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     weights: Vec
-    """(k,) S_kl of each neighbour, the same numbers at both ends"""
+    """(k,) The weight S_kl of the edge to each neighbour, which is equal at both ends."""
     loss: Vec
-    """(1,) c_k f_k(x_k) where the next round updates the graph, else 0"""
+    """(1,) The weighted loss c_k f_k(x_k) if the next round updates the graph, or else 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,9 +53,9 @@ class Dada(Algorithm[State]):
     on the edges of the graph only, where the paper draws peers from all ranks; exact steps without a step size in place
     of a projected gradient whose step depends on all ranks' objectives; three separate weights in J.
     A lost message leaves its edge unchanged, and the local model replaces the missing one in that round. If it is lost
-    in one direction only, the weights at the two ends differ; they meet again once messages arrive, since each step
-    forgets a share of the past (measured, to 1e-9). The method asks no screen and has no defence: a message that copies
-    the receiver's model gets weight, and the logarithm forces ranks to keep some neighbour.
+    in one direction only, the weights at the two ends differ; they converge again once messages arrive, since each step
+    forgets a share of the past (measured, to 1e-9). The method does not use a screen and has no defence: a message that
+    copies the receiver's model gets weight, and the logarithm forces ranks to keep some neighbour.
 
     Message: (x, c f(x), d, number of neighbours) in one, d + 3 numbers, f = 1.
     Zantedeschi, Bellet and Tommasi, "Fully decentralized joint learning of personalized models and collaboration
@@ -83,7 +83,7 @@ class Dada(Algorithm[State]):
 
     @property
     def least_rounds(self) -> int:
-        """Three times the warm-up, in which ranks learn alone."""
+        """The minimum number of rounds, which is three times the warm-up in which the ranks learn alone."""
         return 3 * min(self.warm_up, 1000)
 
     def __post_init__(self) -> None:
@@ -98,11 +98,11 @@ class Dada(Algorithm[State]):
             )
 
     def exposure(self) -> str:
-        """Models, losses and degrees are used as received."""
+        """Describe the exposure to attacks: models, losses and degrees are used as received."""
         return "has no bound on the effect of a malicious message."
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """(1, d + 3): model, weighted loss, degree, number of neighbours."""
+        """Return (1, d + 3), for the model, the weighted loss, the degree and the number of neighbours."""
         return 1, task.dim + 3
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -110,7 +110,7 @@ class Dada(Algorithm[State]):
         return self._state(x0, view.couplings.astype(x0.dtype), task, view.round)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
-        """Send the model, and what the neighbours need for the weights of their edges."""
+        """Send the model, and the three numbers from which the neighbours compute their edge weights."""
         return (_message(state),)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -123,36 +123,42 @@ class Dada(Algorithm[State]):
         return round >= self.warm_up and (round - self.warm_up) % (self.pace + 1) == self.pace
 
     def _state(self, x: Vec, weights: Vec, task: Task, round: int) -> State:
+        """Return the state at the start of a ``round``. The loss is only computed if that round updates the graph."""
         loss = confidence(task, self.full_rows) * task.loss(x) if self._updates_graph(round) else 0.0
         return State(x, weights, np.array([loss], x.dtype, like=x))
 
     def _model(self, state: State, inbox: Inbox, task: Task, view: View) -> Vec:
-        """Return the model (d,) after a gradient step; the local model replaces missing ones."""
+        """Return the model (d,) after a gradient step. The local model stands in for a missing message."""
         x, weights = state.x, state.weights
-        c, strength, total = confidence(task, self.full_rows), 0.0, weights.sum()
-        slope = c * task.grad(x, view.batch())
-        if view.round >= self.warm_up and total > 0:
-            strength, valid = self.strength, inbox.valid
-            difference = weights[valid] @ (x - inbox.messages[valid, 0, :-3])
-            slope = slope + strength / total * difference
+        c, strength, degree = confidence(task, self.full_rows), 0.0, weights.sum()
+        gradient = c * task.grad(x, view.batch())
+        if view.round >= self.warm_up and degree > 0:
+            strength, is_valid = self.strength, inbox.valid
+            difference = weights[is_valid] @ (x - inbox.messages[is_valid, 0, :-3])
+            gradient = gradient + strength / degree * difference
         if self.step_size is None:
-            return x - step_size(None, view.round, task, strength / c) / c * slope
-        return x - step_size(self.step_size, view.round, task) * slope
+            return x - step_size(None, view.round, task, strength / c) / c * gradient
+        return x - step_size(self.step_size, view.round, task) * gradient
 
     def _weights(self, state: State, inbox: Inbox) -> Vec:
-        """Return the weights (k,) after a step; an edge without a message keeps its own."""
-        valid, local, weights = inbox.valid, _message(state), state.weights.copy()
-        received, old = inbox.messages[valid, 0], weights[valid]
-        difference = received[:, :-3] - local[:-3]
-        cost = received[:, -3] + local[-3] + self.strength / 2 * np.vecdot(difference, difference)
-        here, there = np.maximum(local[-2] - old, 0), np.maximum(received[:, -2] - old, 0)
-        best = each(best_weights, cost, here, there, self.barrier, self.spread)
-        weights[valid] = old + (best - old) / np.maximum(np.maximum(received[:, -1], local[-1]), 1)
+        """Return the edge weights (k,) after a step towards their optimum. An edge without a message is unchanged."""
+        is_valid, own_message, weights = inbox.valid, _message(state), state.weights.copy()
+        messages, old_weights = inbox.messages[is_valid, 0], weights[is_valid]
+        difference = messages[:, :-3] - own_message[:-3]
+        cost = messages[:, -3] + own_message[-3] + self.strength / 2 * np.vecdot(difference, difference)
+        own_degrees, peer_degrees = (
+            np.maximum(own_message[-2] - old_weights, 0),
+            np.maximum(messages[:, -2] - old_weights, 0),
+        )
+        optimal_weights = each(best_weights, cost, own_degrees, peer_degrees, self.barrier, self.spread)
+        weights[is_valid] = old_weights + (optimal_weights - old_weights) / np.maximum(
+            np.maximum(messages[:, -1], own_message[-1]), 1
+        )
         return weights
 
 
 def _message(state: State) -> Vec:
-    """Return (x, c f(x), d, number of neighbours)."""
+    """Return the message (d + 3,): the model, the weighted loss, the degree and the number of neighbours."""
     weights = state.weights
     degrees = np.array([weights.sum(), len(weights)], state.x.dtype, like=weights)
     return np.concatenate((state.x, state.loss, degrees))

@@ -6,12 +6,13 @@ Between two exchanges the loop takes the model from x to psi, by any optimiser. 
 (x - psi) / mu, and takes one step of size mu with it: its own ``step``, as in ``dmtl run``. Without coupling it would
 end at psi; with coupling it adds its pull towards the neighbours.
 
-mu is known if it is given as ``step_size``, or if a strength is given and the optimiser is plain gradient descent. The
-strength then weighs the penalty against the loss as in a run, and with one step between two exchanges the limit is the
-same. Otherwise mu is 1. A strength is then the fraction of a distance that one exchange removes, whatever the scales of
-loss and updates are; the bounded force of 'network-lasso' is measured in lengths of the rank's own updates.
+The step size mu is known if it is given as ``step_size``, or if a strength is given and the optimiser is plain gradient
+descent. The strength then weighs the penalty against the loss as in a run, and with one step between two exchanges the
+limit is the same. Otherwise mu is 1. A strength is then the fraction of a distance that one exchange removes, whatever
+the scales of loss and updates are; the bounded force of 'network-lasso' is measured in lengths of the rank's own
+updates.
 
-The loop trains one model. Methods that also keep a shared model move that one by the same pseudo-gradient.
+The loop trains one model. Methods that also keep a shared model move the shared model by the same pseudo-gradient.
 """
 
 from __future__ import annotations
@@ -42,86 +43,91 @@ from dmtl.core.types import Algorithm, Vec
 __all__ = ["FORMS", "STEPS", "Coupling", "Form", "Pace", "form_of", "has_form"]
 
 STEPS = 10
-"""default number of optimiser steps between two exchanges"""
+"""The default number of optimiser steps between two exchanges."""
 SHARE = 0.5
-"""default and largest fraction of a distance that one exchange removes; messages are one round old"""
+"""The default fraction of a distance that one exchange removes. It is also the largest: messages are one round old."""
 _SIGMA = 0.2
-"""dual step of 'network-lasso', times the degree and mu"""
+"""The default dual step size of 'network-lasso', multiplied by the degree and by mu."""
 
 
 class Pace(NamedTuple):
-    """What is known of the training between two exchanges."""
+    """Facts about the user's training between two exchanges, and about the graph."""
 
     round: int
     step_size: float
-    """sum of the step sizes of plain gradient descent; 0: unknown"""
+    """The sum of the step sizes of plain gradient descent, or 0 if it is unknown."""
     length: float
-    """norm of the rank's recent updates"""
+    """The norm of the rank's recent updates."""
     degree: int
-    """most neighbours of any rank"""
+    """The largest number of neighbours of any rank."""
     coupling: float
-    """largest edge weight of this rank"""
+    """The largest edge weight of this rank."""
 
 
 class Round(NamedTuple):
-    """What the settings of a method in one round follow from."""
+    """The inputs from which the settings of a method in one round are computed."""
 
     pace: Pace
     mu: float
     known: bool
-    """whether mu is a step size, and not 1 for a round"""
+    """Whether ``mu`` is a true step size. Otherwise it is 1, which stands for one round."""
     given: tuple[str, ...]
+    """The names of the settings that the user has given."""
 
 
-def _strength(method: Any, now: Round, default: float) -> float:
-    """Return the strength that is given, or that of a run where mu is known; else the ``default``."""
-    return float(method.strength) if "strength" in now.given or now.known else default
+def _strength(method: Any, round_facts: Round, default: float) -> float:
+    """Return the method's strength if the user has set it or the step size is known, or else the ``default``."""
+    return float(method.strength) if "strength" in round_facts.given or round_facts.known else default
 
 
-def _pull_settings(method: Any, now: Round) -> dict[str, Any]:
-    """Return a strength, and a step that is short enough for it."""
-    strength = _strength(method, now, SHARE / now.pace.coupling)
-    return {"strength": strength, "step_size": now.mu / max(1.0, now.mu * strength * now.pace.coupling / SHARE)}
+def _pull_settings(method: Any, round_facts: Round) -> dict[str, Any]:
+    """Return a strength, and a step size with which one exchange removes at most ``SHARE`` of a distance."""
+    strength = _strength(method, round_facts, SHARE / round_facts.pace.coupling)
+    return {
+        "strength": strength,
+        "step_size": round_facts.mu / max(1.0, round_facts.mu * strength * round_facts.pace.coupling / SHARE),
+    }
 
 
-def _proximal_settings(method: Any, now: Round, default: float = SHARE / (1 - SHARE)) -> dict[str, Any]:
+def _proximal_settings(method: Any, round_facts: Round, default: float = SHARE / (1 - SHARE)) -> dict[str, Any]:
     """Return the settings of a method that shortens its steps by itself."""
-    return {"strength": _strength(method, now, default), "step_size": now.mu, "steps": 1}
+    return {"strength": _strength(method, round_facts, default), "step_size": round_facts.mu, "steps": 1}
 
 
-def _mixture_settings(method: Any, now: Round) -> dict[str, Any]:
+def _mixture_settings(method: Any, round_facts: Round) -> dict[str, Any]:
     """Return the settings of a method whose model is already mixed with the shared one, and needs little pull."""
-    return _proximal_settings(method, now, 0.25)
+    return _proximal_settings(method, round_facts, 0.25)
 
 
-def _lasso_settings(method: Any, now: Round) -> dict[str, Any]:
-    """Return the radius of the duals, and a dual step with which they are stable."""
-    unit = 1.0 if now.known else now.pace.length / now.pace.degree
-    sigma = method.sigma if "sigma" in now.given else _SIGMA / (now.mu * now.pace.degree)
-    return {"strength": _strength(method, now, 1.0) * unit, "sigma": sigma, "step_size": now.mu}
+def _lasso_settings(method: Any, round_facts: Round) -> dict[str, Any]:
+    """Return the settings of 'network-lasso': the radius of the duals, a stable dual step size, and mu."""
+    unit = 1.0 if round_facts.known else round_facts.pace.length / round_facts.pace.degree
+    sigma = method.sigma if "sigma" in round_facts.given else _SIGMA / (round_facts.mu * round_facts.pace.degree)
+    return {"strength": _strength(method, round_facts, 1.0) * unit, "sigma": sigma, "step_size": round_facts.mu}
 
 
-def _bounded_pull_settings(method: Any, now: Round) -> dict[str, Any]:
+def _bounded_pull_settings(method: Any, round_facts: Round) -> dict[str, Any]:
     """Return the settings of 'bounded-pull': the loop does the training, and a given strength is kept fixed."""
-    return {"adapts": "strength" not in now.given, "steps": 0}
+    return {"adapts": "strength" not in round_facts.given, "steps": 0}
 
 
 class Form(NamedTuple):
-    """How a method runs in a loop."""
+    """The description of how a method runs in a user's training loop."""
 
     kind: type[Algorithm[Any]]
-    """whose step is taken"""
+    """The class of the method whose step is taken."""
     in_round: Callable[[Any, Round], dict[str, Any]]
-    """returns its settings for one round"""
+    """A function that returns the method's settings for one round."""
     settings: tuple[str, ...] = ("strength", "step_size")
-    """those that the user may give"""
+    """The names of the settings that the user may give."""
     defaults: Mapping[str, Any] = MappingProxyType({})
+    """The settings that replace the method's own defaults in a loop."""
     sends_trained: bool = False
-    """whether psi is its message, and its own step only combines"""
+    """Whether the method sends the trained model psi, so that its own step only combines models."""
     model: str = "x"
-    """the field of its state from which the loop trains on"""
+    """The field of the method's state that holds the model from which the loop continues training."""
     weighs: bool = True
-    """whether it uses mixing weights, and so those of the sites"""
+    """Whether the method uses mixing weights, and therefore the weights of the sites."""
 
 
 _BOUNDED_PULL = Form(BoundedPull, _bounded_pull_settings, ("strength",), sends_trained=True)
@@ -134,7 +140,7 @@ FORMS: Mapping[type, Form] = MappingProxyType(
         Auto: _MEDIAN_PULL._replace(defaults={"steps": 0, "checks": True, "trust_majority": True}),
         MedianPull: _MEDIAN_PULL,
         BoundedPull: _BOUNDED_PULL,
-        EmpiricalBayes: _BOUNDED_PULL,  # which needs Hessians, and a training loop has none
+        EmpiricalBayes: _BOUNDED_PULL,  # It needs Hessians, which a training loop does not provide.
         Laplacian: Form(Laplacian, _pull_settings, defaults={"solver": "gradient"}),
         NetworkLasso: Form(NetworkLasso, _lasso_settings, ("strength", "sigma", "step_size"), weighs=False),
         # The shared model of 'ditto' moves by the mean of the personal gradients, and so is the mean of the models.
@@ -151,11 +157,11 @@ FORMS: Mapping[type, Form] = MappingProxyType(
         ),
     }
 )
-"""class of a registered method -> its form"""
+"""The form of each registered method in a training loop, by the method's class."""
 
 
 def form_of(kind: type) -> Form | None:
-    """Return how the methods of a class run in a training loop, or None if they keep no model for each rank there.
+    """Return the ``Form`` of a method class, or None if it keeps no model for each rank in a training loop.
 
     Subclasses of ``EmpiricalBayes`` without a form of their own run as it does. Any other subclass may have changed the
     step, and so has no form.
@@ -175,7 +181,7 @@ class Coupling:
     name: str
     algorithm: Algorithm[Any]
     given: tuple[str, ...]
-    """the settings that are the user's"""
+    """The names of the settings that the user has given."""
     form: Form = field(repr=False)
 
     def __post_init__(self) -> None:
@@ -187,16 +193,16 @@ class Coupling:
 
     @property
     def judges(self) -> bool:
-        """Whether it has little use for its neighbours unless it can compute losses."""
+        """Whether the method needs a function that computes losses, without which it hardly uses its neighbours."""
         return isinstance(self.algorithm, ResilientMTL) and self.algorithm.rule == "loss"
 
     def revert_choice(self) -> Coupling:
-        """Return 'bounded-pull' with the given settings: 'auto' chose it up to release 0.4.0."""
-        given = {setting: getattr(self.algorithm, setting) for setting in self.given}
-        return replace(self, algorithm=BoundedPull(**given), form=_BOUNDED_PULL)
+        """Return this coupling with 'bounded-pull' and the user's settings, which 'auto' chose up to release 0.4.0."""
+        user_settings = {setting: getattr(self.algorithm, setting) for setting in self.given}
+        return replace(self, algorithm=BoundedPull(**user_settings), form=_BOUNDED_PULL)
 
     def in_round(self, pace: Pace) -> tuple[Algorithm[Any], float]:
-        """Return the method with the settings of one round, and mu."""
+        """Return the method with its settings for one round, and the step size mu."""
         method: Any = self.algorithm
         mu = 0.0
         if "step_size" in self.given:
@@ -205,15 +211,15 @@ class Coupling:
             mu = pace.step_size
         return replace(method, **self.form.in_round(method, Round(pace, mu or 1.0, mu > 0, self.given))), mu or 1.0
 
-    def gradient(self, moved: Vec, mu: float) -> Vec:
-        """Return the pseudo-gradient (d,) for the method, where training has subtracted ``moved`` (d,)."""
-        return np.zeros_like(moved) if isinstance(self.algorithm, ResilientMTL) else moved / moved.dtype.type(mu)
+    def gradient(self, update: Vec, mu: float) -> Vec:
+        """Return the pseudo-gradient (d,), given the ``update`` (d,) that training has subtracted from the model."""
+        return np.zeros_like(update) if isinstance(self.algorithm, ResilientMTL) else update / update.dtype.type(mu)
 
-    def before(self, state: Any, trained: Vec) -> Any:
-        """Return the method's state before an exchange."""
-        return state._replace(psi=trained) if self.form.sends_trained else state
+    def before(self, state: Any, trained_model: Vec) -> Any:
+        """Return the method's state for an exchange. It contains the ``trained_model`` if the method sends that."""
+        return state._replace(psi=trained_model) if self.form.sends_trained else state
 
     def model(self, state: Any) -> Vec:
-        """Return the model (d,) from which the loop trains on."""
+        """Return the model (d,) from which the loop continues training."""
         model: Vec = getattr(state, self.form.model)
         return model

@@ -1,4 +1,4 @@
-"""Graph-regularised multi-task learning, exact."""
+"""Multi-task learning with a graph Laplacian regulariser, solved exactly."""
 
 from __future__ import annotations
 
@@ -24,21 +24,25 @@ __all__ = ["Laplacian", "State", "learns_strength"]
 _Solver = Literal["auto", "fast", "gradient", "proximal"]
 
 _STIFF = 100
-"""L / rho from which on a proximal map by iteration pays: it costs some 40 gradients, and saves 9 rounds of 10"""
+"""The ratio L / rho above which an iterative proximal map pays off.
+
+It costs some 40 gradients, and saves 9 rounds of 10.
+"""
 _TRIAL, _SHORTEST = 12, 8
-"""rounds in which the models follow a change of the settings at strength 1, and the least for weaker ones"""
+"""The rounds that the models need to follow a change of the settings at strength 1, and the minimum at any strength."""
 _ADAPTIVE_ROUNDS = 60
+"""The default number of rounds with strength=auto."""
 _LOOSE = 1e-6
-"""least rho, relative to L: a rank without neighbours or strength has none"""
+"""The smallest rho, relative to L. A rank without neighbours or without strength would otherwise have rho = 0."""
 
 
 class State(NamedTuple):
-    """The model."""
+    """The model, and its extrapolation if there is a momentum."""
 
     x: Vec
-    """(d,)"""
+    """(d,) The model."""
     ahead: Vec | None = None
-    """(d,) z, the model moved on by the momentum; None: there is no momentum"""
+    """(d,) The model z extrapolated by the momentum, or None if there is no momentum."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +125,7 @@ class Laplacian(Accelerated[State], Accelerable):
 
     @property
     def needs(self) -> Needs:
-        """Links in both directions, without which the pulls are not the gradient of a regulariser."""
+        """The requirements: a fixed strength needs undirected links, or the pulls are not a regulariser's gradient."""
         return Needs.NOTHING if self.strength == "auto" else Needs.UNDIRECTED
 
     @property
@@ -146,7 +150,7 @@ class Laplacian(Accelerated[State], Accelerable):
 
     @property
     def accelerated(self) -> bool:
-        """Whether it takes a momentum where it can."""
+        """Whether the method uses a momentum for the tasks that allow it."""
         return self.solver == "fast" and self.step_size is None
 
     def _decide_solver(self, run: Circumstances) -> Decision:
@@ -163,8 +167,8 @@ class Laplacian(Accelerated[State], Accelerable):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``."""
-        able = isinstance(task, Proximable) and isinstance(task, Smooth) and not view.stochastic
-        return State(x0, x0 if self.accelerated and able else None)
+        can_accelerate = isinstance(task, Proximable) and isinstance(task, Smooth) and not view.stochastic
+        return State(x0, x0 if self.accelerated and can_accelerate else None)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the point at which the next step is taken."""
@@ -185,33 +189,40 @@ class Laplacian(Accelerated[State], Accelerable):
         return State(x - mu * (task.grad(x, view.batch()) + strength * (x - mix())))
 
     def doubt(self, state: State, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
-        """Return 1 until the slowest direction has had time to move: under a strong coupling all start slowly."""
+        """Return the residual 1 (no estimate) until the slowest direction has had time to move, and then 0.
+
+        Under a strong coupling all models start slowly, which could be mistaken for convergence.
+        """
         if not self.accelerated or state.ahead is None:
             return 0.0
         return float(view.round * estimate_rate(task, self._metric(task, view)[0]) < 1)
 
     def trial(self, task: Task, warm: bool) -> int:
-        """Return rounds that grow as the root of the strength; more where steps may be short gradient steps."""
+        """Return the number of rounds of a tuning trial, or 0 if the method does not use a momentum.
+
+        It grows as the square root of the strength, and is larger if the steps may be short gradient steps.
+        """
         if not (self.accelerated and isinstance(task, Proximable) and isinstance(task, Smooth)):
             return 0
         rounds = max(_SHORTEST, _TRIAL * sqrt(self._fixed_strength))
         return ceil(rounds * (1 if warm else 1.5) * (1 if task.direct_prox else 4))
 
     def _with_momentum(self, x: Vec, z: Vec, pull: Vec, task: Task, view: View) -> State:
-        """Take the step from ``z``, where the regulariser has the gradient ``pull``.
+        """Take an accelerated step from the extrapolated model ``z``, where the regulariser has the gradient ``pull``.
 
-        diag(rho) is above the regulariser's Hessian. So the objective plus the squared length of the last step, in the
-        metric of the steps, falls for any beta_k below 1: ranks need not agree on them, nor on the kind of step.
+        diag(rho) is an upper bound on the regulariser's Hessian. So the objective plus the squared length of the last
+        step, in the metric of the steps, falls for any beta_k below 1: ranks need not agree on the momenta, nor on the
+        kind of step.
         """
-        rho, exact = self._metric(task, view)
-        new = cast(Proximable, task).prox(z - pull / rho, rho) if exact else z - (task.grad(z) + pull) / rho
-        return State(new, extrapolate(x, new, estimate_rate(task, rho), view.round))
+        rho, is_proximal = self._metric(task, view)
+        new_model = cast(Proximable, task).prox(z - pull / rho, rho) if is_proximal else z - (task.grad(z) + pull) / rho
+        return State(new_model, extrapolate(x, new_model, estimate_rate(task, rho), view.round))
 
     def _metric(self, task: Task, view: View) -> tuple[float, bool]:
-        """Return the inverse of the step's length, and whether the step is a proximal one."""
+        """Return the inverse of the step size, and whether the step is a proximal one."""
         smoothness = cast(Smooth, task).smoothness
-        pull = 2 * self._fixed_strength * number(view.weights[1:] @ view.couplings)
-        rho = number(np.maximum(pull, _LOOSE * smoothness))
+        coupling_curvature = 2 * self._fixed_strength * number(view.weights[1:] @ view.couplings)
+        rho = number(np.maximum(coupling_curvature, _LOOSE * smoothness))
         if cast(Proximable, task).direct_prox or smoothness > _STIFF * rho:
             return rho, True
         return rho + smoothness, False

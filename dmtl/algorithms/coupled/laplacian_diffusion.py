@@ -22,15 +22,15 @@ class State(NamedTuple):
     """The model, the adapted model, and the polynomial of the Laplacian in progress."""
 
     x: Vec
-    """(d,) after combining: the model"""
+    """(d,) The model, after the combination step."""
     psi: Vec
-    """(d,) after adapting"""
+    """(d,) The model after the adaptation step, which is a local gradient step."""
     term: Vec
-    """(d,) this rank's part of L^hop psi, which is sent"""
+    """(d,) This rank's part of L^hop psi, which is sent."""
     total: Vec
-    """(d,) sum_s c_s L^s psi up to s = hop"""
+    """(d,) The partial sum of c_s L^s psi up to s = hop."""
     hop: int
-    """rounds since the adaptation"""
+    """The number of rounds since the adaptation step."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,10 +73,14 @@ class LaplacianDiffusion(Algorithm[State]):
         if not (math.isfinite(self.strength) and self.strength >= 0):
             raise ConfigError(f"'laplacian-diffusion' has strength={self.strength}. It must be at least 0.")
         try:
-            values = _coefficients(self.polynomial)
+            coefficients = _coefficients(self.polynomial)
         except ValueError:
-            values = ()
-        if not (values and all(math.isfinite(value) and value >= 0 for value in values) and values[-1] > 0):
+            coefficients = ()
+        if not (
+            coefficients
+            and all(math.isfinite(coefficient) and coefficient >= 0 for coefficient in coefficients)
+            and coefficients[-1] > 0
+        ):
             raise ConfigError(
                 f"'laplacian-diffusion' has polynomial={self.polynomial!r}. Give the coefficients of L, L^2 .., at "
                 f"least 0, the last one above 0, with spaces between them: '1', '0 1'."
@@ -84,7 +88,7 @@ class LaplacianDiffusion(Algorithm[State]):
 
     @property
     def alternates(self) -> bool:
-        """Whether a step takes several hops, each of another vector."""
+        """Whether a step takes several rounds, each of which sends a different vector."""
         return len(_coefficients(self.polynomial)) > 1
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -93,7 +97,7 @@ class LaplacianDiffusion(Algorithm[State]):
 
     @property
     def _payload(self) -> Payload:
-        """The higher terms of a polynomial are differences of models."""
+        """The kind of vector that is sent. The higher terms of a polynomial are differences of models."""
         return Payload.OTHER if self.alternates else Payload.MODELS
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -101,22 +105,25 @@ class LaplacianDiffusion(Algorithm[State]):
         return (state.term,)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Compute one hop; after the last one combine and adapt."""
-        weights = _coefficients(self.polynomial)
+        """Apply the Laplacian once more. After the polynomial's last term, combine the models and adapt again."""
+        coefficients = _coefficients(self.polynomial)
         term = use_couplings(mix, inbox, view) * (state.term - mix())
-        total = state.total + weights[state.hop] * term
-        if state.hop + 1 < len(weights):
+        total = state.total + coefficients[state.hop] * term
+        if state.hop + 1 < len(coefficients):
             return state._replace(term=term, total=total, hop=state.hop + 1)
         x = state.psi - self._rate(task, view, 0) * self.strength * total
         return self._adapt(x, task, view, 1)
 
     def _adapt(self, x: Vec, task: Task, view: View, round_offset: int) -> State:
+        """Take a local gradient step from ``x``, and start a new evaluation of the polynomial."""
         psi = x - self._rate(task, view, round_offset) * task.grad(x, view.batch(round_offset))
         return State(x, psi, psi, np.zeros_like(x), 0)
 
     def _rate(self, task: Task, view: View, round_offset: int) -> float:
-        top = 2.0 * largest(view)
-        bound = sum(value * top**power for power, value in enumerate(_coefficients(self.polynomial), 1))  # r(2 a)
+        eigenvalue_bound = 2.0 * largest(view)
+        bound = sum(
+            coefficient * eigenvalue_bound**power for power, coefficient in enumerate(_coefficients(self.polynomial), 1)
+        )  # r(2 a)
         return step_size(self.step_size, view.round + round_offset, task, self.strength * bound)
 
 

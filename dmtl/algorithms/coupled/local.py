@@ -29,14 +29,14 @@ class State(NamedTuple):
     """The model."""
 
     x: Vec
-    """(d,)"""
+    """(d,) The model."""
 
 
 class AdamState(NamedTuple):
-    """The model, and what Adam knows of earlier gradients."""
+    """The model, and Adam's moment estimates of the earlier gradients."""
 
     x: Vec
-    """(d,)"""
+    """(d,) The model."""
     moments: Moments
 
 
@@ -89,7 +89,7 @@ class Local(Algorithm[State | AdamState]):
             if self.momentum:
                 raise ConfigError("'local' has a momentum, and optimizer=adam its own. Leave momentum out.")
             if self.step_size is None:
-                from dmtl.algorithms._median_pull.method import ADAM_STEP  # Only networks need that package.
+                from dmtl.algorithms._median_pull.method import ADAM_STEP  # Only neural networks need it.
 
                 object.__setattr__(self, "step_size", ADAM_STEP)
 
@@ -112,7 +112,7 @@ class Local(Algorithm[State | AdamState]):
         return UNHEARD
 
     def exposure(self) -> str:
-        """Return nothing, because it receives no message."""
+        """Return an empty string, because the method receives no messages and so cannot be attacked."""
         return ""
 
     def message_shape(self, task: Task) -> tuple[int, int]:
@@ -120,7 +120,7 @@ class Local(Algorithm[State | AdamState]):
         return 0, task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State | AdamState:
-        """Start at ``x0``, or with best=true or exact=true at the final model, so that no loss seems to be falling."""
+        """Start at ``x0``. With best=true or exact=true start at the final model, so that the loss stays constant."""
         if self.exact:
             return State(_minimise(task, x0))
         if self.best:
@@ -142,7 +142,7 @@ class Local(Algorithm[State | AdamState]):
         if is_plain_local(self):
             if self.step_size is None and isinstance(task, Solved) and task.solution is not None:
                 return State(task.solution.astype(state.x.dtype))
-            if self.exact:  # The run may continue from the states of another.
+            if self.exact:  # The run may continue from the states of another run.
                 return State(each(_minimise, task, state.x))
             return State(state.x - step_size(self.step_size, view.round, task) * task.grad(state.x, view.batch()))
         steps = steps_of(task, view, self.epochs, self.steps) if self.epochs else self.steps or 1
@@ -163,7 +163,7 @@ def is_plain_local(method: Method) -> bool:
 def _minimise(task: Task, model: Vec) -> Vec:
     """Return the minimiser (d,) of a loss, by the proximal point method from ``model``.
 
-    Like gradient descent, it leaves the model as it is in directions in which the loss is flat.
+    Like gradient descent, that method leaves the model unchanged in directions in which the loss is flat.
     """
     if isinstance(task, Solved) and task.solution is not None:
         return task.solution.astype(model.dtype)

@@ -22,7 +22,7 @@ class State(NamedTuple):
     """The model, and the newest messages of the neighbours."""
 
     x: Vec
-    """(d,) the model, which is sent"""
+    """(d,) The model, which is sent."""
     latest: LastMessages
 
 
@@ -33,17 +33,17 @@ class ManyTaskHierarchy(Algorithm[State]):
     Problem: rank t minimises f_t(theta_t) + strength / 2 |theta_t - m_t|^2, m_t the mean of the models of the
     neighbours that precede it in the order. A rank without such neighbours minimises f_t alone. Later ranks have no
     effect on earlier ones.
-    Update: theta_t after ``steps`` gradient steps on that, m_t the screen's average of the neighbours' newest models.
+    Update: theta_t after ``steps`` gradient steps on that objective, m_t the screen's average of the neighbours' newest
+    models.
     Convergence: each stage is solved given the stages before it, so for convex f_t the limit is that of training one
     task after the other, exactly and on every graph, and late or lost messages do not change it. The errors of stage t
     shrink once the stages before it have converged. Messages of later neighbours are not used.
     Differences from the paper: each stage is a rank with a whole model of its own, all ranks train at the same time,
-    and the target is the current model of the earlier rank. The original trains one network, task after task, in each
-    epoch, and keeps the common layers close to their values before the task. With --private, private layers are free
-    here too.
-    Byzantine ranks: a rank with a single earlier neighbour has no other model to compare with, whatever the screen. An
-    attack that moves m_t by r moves theta_t by at most r strength / (strength + mu) for a mu-strongly convex f_t, and
-    later ranks by less at each stage. Ranks before the Byzantine one are not affected.
+    and the target is the current model of the earlier rank. The original trains one neural network, task after task, in
+    each epoch, and keeps the common layers close to their values before the task. With --private, private layers are
+    free here too. Byzantine ranks: a rank with a single earlier neighbour has no other model to compare with, whatever
+    the screen. An attack that moves m_t by r moves theta_t by at most r strength / (strength + mu) for a mu-strongly
+    convex f_t, and later ranks by less at each stage. Ranks before the Byzantine one are not affected.
 
     Message: theta, f = 1.
     Hashimoto, Xiong, Tsuruoka and Socher, "A joint many-task model: growing a neural network for multiple NLP tasks",
@@ -79,7 +79,7 @@ class ManyTaskHierarchy(Algorithm[State]):
 
     @property
     def recovery(self) -> Recovery:
-        """An order names ranks, and survivors are numbered anew."""
+        """The reaction to a lost rank. With an ``order`` the run stops, because a restart renumbers the ranks."""
         return Recovery.STOPS if self.order else Recovery.RESTARTS
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -88,28 +88,28 @@ class ManyTaskHierarchy(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the models of earlier neighbours, then train close to that average."""
-        latest = updated(state.latest, inbox, view)
-        received = latest.received & self._earlier(view)
-        mix.use(latest.messages, received, _equal_weights(received, state.x))
-        strength = self.strength if received.any() else 0.0
+        last_messages = updated(state.latest, inbox, view)
+        is_used = last_messages.received & self._earlier(view)
+        mix.use(last_messages.messages, is_used, _equal_weights(is_used, state.x))
+        strength = self.strength if is_used.any() else 0.0
         gradient = near(task, mix(), strength)
         mu = step_size(self.step_size, view.round, task, self.strength)
-        return State(descent(gradient, state.x, view.batch(), mu, self.steps), latest)
+        return State(descent(gradient, state.x, view.batch(), mu, self.steps), last_messages)
 
     def _earlier(self, view: View) -> Mask:
-        """Return which neighbours precede this rank, (k,)."""
+        """Return a mask (k,) of the neighbours that precede this rank in the order."""
         position = _find_position(str(self.order), view.rank)
         return np.array([_find_position(str(self.order), source) < position for source in view.sources], np.bool_)
 
 
-def _equal_weights(received: Mask, x: Vec) -> Vec:
-    """Return equal weights (1 + k,) of the neighbours in ``received``; without any, the local model has all weight."""
-    count = int(received.sum())
-    return np.concatenate(([not count], received / max(count, 1))).astype(x.dtype)
+def _equal_weights(is_used: Mask, x: Vec) -> Vec:
+    """Return weights (1 + k,) that are equal on the used neighbours. Without any, the local model has all weight."""
+    count = int(is_used.sum())
+    return np.concatenate(([not count], is_used / max(count, 1))).astype(x.dtype)
 
 
 @cache
 def _find_position(order: str, rank: int) -> tuple[int, int]:
     """Return a sort key for a rank: ranks named in ``order`` come first, then all others by number."""
-    named = [int(part) for part in order.split("-")] if order else []
-    return (0, named.index(rank)) if rank in named else (1, rank)
+    listed_ranks = [int(part) for part in order.split("-")] if order else []
+    return (0, listed_ranks.index(rank)) if rank in listed_ranks else (1, rank)

@@ -20,14 +20,14 @@ __all__ = ["ModelPropagation", "State"]
 
 
 class State(NamedTuple):
-    """The model, the local one, and the neighbours' last models."""
+    """The smoothed model, the locally learnt model, and the neighbours' last models."""
 
     x: Vec
-    """(d,) the model, which is sent"""
+    """(d,) The smoothed model, which is sent."""
     local: Vec
-    """(d,) the model learnt from local data alone"""
+    """(d,) The model learnt from local data alone."""
     latest: LastMessages
-    """the neighbours' last models"""
+    """The neighbours' last models."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,10 +75,10 @@ class ModelPropagation(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a local gradient step, then average the result with the neighbours' models."""
-        local = state.local - step_size(self.step_size, view.round, task) * task.grad(state.local, view.batch())
-        latest = updated(state.latest, inbox, view)
+        local_model = state.local - step_size(self.step_size, view.round, task) * task.grad(state.local, view.batch())
+        last_messages = updated(state.latest, inbox, view)
         c = confidence(task, self.full_rows)
         if not view.couplings.any():
-            return State(local, local, latest)
-        x = (self.strength * average(latest, mix, view) + c * local) / (self.strength + c)
-        return State(x, local, latest)
+            return State(local_model, local_model, last_messages)
+        x = (self.strength * average(last_messages, mix, view) + c * local_model) / (self.strength + c)
+        return State(x, local_model, last_messages)

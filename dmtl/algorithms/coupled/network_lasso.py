@@ -20,14 +20,14 @@ __all__ = ["NetworkLasso", "State"]
 
 
 class State(NamedTuple):
-    """Model, extrapolated model and edge duals."""
+    """The model, the extrapolated model, and the dual variables of the edges."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     ahead: Vec
-    """(d,) 2 x - x of the round before, which is sent"""
+    """(d,) The extrapolated model, which is twice the model less that of the previous round. It is sent."""
     y: Mat
-    """(k, d) this rank's copy of each edge's dual, pointing away from this rank; |y_j| <= strength a_j"""
+    """(k, d) This rank's copy of each edge's dual, oriented away from this rank, with |y_j| <= strength a_j."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,11 +47,11 @@ class NetworkLasso(Algorithm[State], BoundedForce):
     distance beyond r is multiplied by 1 - tau_k mu in every round, and the model never leaves that ball again. The
     bound holds for any number of Byzantine ranks, without a screen, and some attacks reach it. A screen multiplies the
     radius of an edge by its trust in that neighbour (ours); 'average' has full trust, which is the published method.
-    With fewer rows than parameters mu is only the ridge, r exceeds the model, and the bound is void; a run says so. A
-    force then meets no resistance in the directions that the rows leave open. The guard (ours) opposes it there: a pull
-    of the model towards 0, without its intercepts, by the ridge L_k / m_k for m_k rows and by no more than ``guard``
-    neighbours on the rank's heaviest edge could exert. It adds that force to the sum in r, and L_k / m_k to L_k.
-    Differences from the papers: the first primal step happens before round 0, so that a round is one exchange; a
+    With fewer rows than parameters mu is only the ridge, r exceeds the model, and the bound is vacuous; a run says so.
+    A force then meets no resistance in the directions that the rows leave open. The guard (ours) opposes it there: a
+    pull of the model towards 0, without its intercepts, by the ridge L_k / m_k for m_k rows and by no more than
+    ``guard`` neighbours on the rank's heaviest edge could exert. It adds that force to the sum in r, and L_k / m_k to
+    L_k. Differences from the papers: the first primal step happens before round 0, so that a round is one exchange; a
     missing message leaves that edge's dual as it was. Where links are inactive at both ends (a time-varying graph, a
     split, a rank that joins later) the limit is still the exact minimiser: measured, to 1e-8, with links active in 3 of
     10 rounds, and not proved. A message lost in one direction only makes the two copies of a dual differ. A dual on the
@@ -88,11 +88,11 @@ class NetworkLasso(Algorithm[State], BoundedForce):
             raise ConfigError(f"'network-lasso' has guard={self.guard}. guard is a number of neighbours, at least 0.")
 
     def defended(self, screened: bool, byzantine: int) -> NetworkLasso:
-        """Return the method with a guard against that many neighbours, unless one is given."""
+        """Return the method with a guard against ``byzantine`` neighbours, unless the user has set ``guard``."""
         return replace(self, guard=byzantine) if self.guard is None else self
 
     def force(self, couplings: Vec) -> float:
-        """Return that of all edges and of the guard."""
+        """Return the largest force that all edges and the guard together can exert on the model."""
         return self.strength * float(couplings.sum() + (self.guard or 0) * couplings.max())
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
@@ -108,20 +108,21 @@ class NetworkLasso(Algorithm[State], BoundedForce):
         """Take a dual step on every edge with a message, then a primal step."""
         radius = self.strength * view.couplings * mix.trust()
         is_valid = inbox.valid[:, None]
-        moved = state.y + self.sigma * (state.ahead - np.where(is_valid, inbox.messages[:, 0], 0))
-        y = np.where(is_valid, into_balls(moved, radius), state.y)
+        unprojected_duals = state.y + self.sigma * (state.ahead - np.where(is_valid, inbox.messages[:, 0], 0))
+        y = np.where(is_valid, into_balls(unprojected_duals, radius), state.y)
         return self._primal(state.x, y, task, view, 1)
 
     def _primal(self, x: Vec, y: Mat, task: Task, view: View, round_offset: int) -> State:
-        slope, ridge = task.grad(x, view.batch(round_offset)) + y.sum(axis=0), self._ridge(task)
+        """Return the state after a gradient step from ``x`` on the loss, the duals ``y`` (k, d) and the guard."""
+        gradient, ridge = task.grad(x, view.batch(round_offset)) + y.sum(axis=0), self._ridge(task)
         if ridge:
             features = slice(task.dim - task.intercepts)
-            slope[features] += into_ball(ridge * x[features], cast(int, self.guard) * self.strength * largest(view))
-        new = x - self._tau(task, view, view.round + round_offset) * slope
-        return State(new, 2 * new - x, y)
+            gradient[features] += into_ball(ridge * x[features], cast(int, self.guard) * self.strength * largest(view))
+        new_model = x - self._tau(task, view, view.round + round_offset) * gradient
+        return State(new_model, 2 * new_model - x, y)
 
     def _ridge(self, task: Task) -> float:
-        """Return the guard's ridge, the curvature that one row has along the steepest direction; 0: no guard."""
+        """Return the guard's ridge, which is one row's curvature along the steepest direction, or 0 without a guard."""
         rows = task.training_rows if self.guard else 0
         return task.smoothness / rows if rows and isinstance(task, Smooth) else 0.0
 

@@ -22,13 +22,17 @@ __all__ = ["OnGraph", "RelationshipNetwork", "State"]
 
 NEEDS = Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.STATIC
 _LONGEST_SIDE = 16_384
-"""The covariance of so many inputs takes 2 GiB, and each rank needs several matrices of that size."""
+"""The most inputs or outputs of a layer.
+
+Their covariance then takes 2 GiB, and each rank needs several matrices of that size.
+"""
 
 
 class MatrixLayer(NamedTuple):
-    """A layer as a matrix."""
+    """The positions of a layer's parameters in the model, and the layer's shape as a matrix."""
 
     where: slice | NDArray[np.intp]
+    """The positions of the matrix's entries in the parameter vector, row by row."""
     rows: int
     columns: int
 
@@ -41,19 +45,19 @@ class State(NamedTuple):
     """The model, the metric of each layer, and the moments in progress."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     left: tuple[Mat, ...]
-    """(rows, rows) S1^-1 of each layer, its largest eigenvalue 1"""
+    """(rows, rows) The row precision S1^-1 of each layer, scaled to a largest eigenvalue of 1."""
     right: tuple[Mat, ...]
-    """(columns, columns) S2^-1 of each layer, its largest eigenvalue 1"""
+    """(columns, columns) The column precision S2^-1 of each layer, scaled to a largest eigenvalue of 1."""
     moments: Vec
-    """(chunks p,) this rank's moments in this period, replaced chunk by chunk by the averages of all ranks"""
+    """(chunks p,) This rank's moments in this period. The averages over all ranks replace them chunk by chunk."""
     mean: Vec
-    """(p,) the chunk whose average is in progress"""
+    """(p,) The chunk that is currently being averaged."""
     age: int
-    """rounds of this period so far"""
+    """The number of rounds of this period so far."""
     turns: int
-    """periods so far: even ones update S1, odd ones S2"""
+    """The index of this period, which starts at -1. Even periods update S1, and odd periods update S2."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,14 +118,14 @@ class RelationshipNetwork(GraphMethod):
 
 @dataclass(frozen=True, slots=True)
 class OnGraph(Algorithm[State]):
-    """'relationship-network' on one graph."""
+    """The method 'relationship-network', bound to one graph."""
 
     settings: RelationshipNetwork
     info: GraphInfo = field(repr=False)
 
     needs: ClassVar[Needs] = NEEDS
     recovery: ClassVar[Recovery] = Recovery.STOPS
-    """on a sparser graph its messages would have to be longer"""
+    """The run stops if a rank is lost, because on a sparser graph the messages would have to be longer."""
     restless: ClassVar[bool] = True
 
     @property
@@ -146,26 +150,27 @@ class OnGraph(Algorithm[State]):
         return (np.concatenate((state.x, state.mean)),)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take a step of the model and a round of the moments; at the end of a period, update the metric."""
-        valid, messages = inbox.valid, inbox.messages[:, 0]
+        """Take a gradient step and one round of averaging the moments. At the end of a period, update the metric."""
+        is_valid, messages = inbox.valid, inbox.messages[:, 0]
         models, layers = messages[:, : task.dim], _list_layers(task, self.settings.by_tensors)
-        weights = (view.weights[1:] * view.couplings)[valid]
-        moved = self._move(state, models[valid], weights, layers, task, view)
-        state = self._average_chunk(state, messages[:, task.dim :], valid)
+        weights = (view.weights[1:] * view.couplings)[is_valid]
+        new_model = self._move(state, models[is_valid], weights, layers, task, view)
+        state = self._average_chunk(state, messages[:, task.dim :], is_valid)
         if state.age >= max(self.settings.period, self._chunk_count * len(self.info.roots)):
             state = self._learn_metrics(state, layers)
-            local = self._moments(state, models[valid], weights, layers)
+            own_moments = self._moments(state, models[is_valid], weights, layers)
             moments = np.zeros_like(state.moments)
-            moments[: len(local)] = local
+            moments[: len(own_moments)] = own_moments
             state = state._replace(moments=moments, mean=moments[: len(state.mean)], age=0)
-        return state._replace(x=moved)
+        return state._replace(x=new_model)
 
     @property
     def _chunk_count(self) -> int:
-        """Number of chunks of the moments that are averaged in a period, one after the other."""
+        """The number of chunks of the moments that are averaged in a period, one after the other."""
         return max(1, self.settings.period // max(1, len(self.info.roots)))
 
     def _chunk_length(self, task: Task) -> int:
+        """Return the number of moments in one message. Raise ConfigError if a layer's covariance would be too large."""
         sizes = [max(layer.rows, layer.columns) for layer in _list_layers(task, self.settings.by_tensors)]
         if max(sizes) > _LONGEST_SIDE:
             raise ConfigError(
@@ -182,31 +187,36 @@ class OnGraph(Algorithm[State]):
         for layer, left, right in zip(layers, state.left, state.right, strict=True):
             pull[layer.where] = (left @ layer.matrix(difference) @ right).ravel()
         mu = step_size(self.step_size, view.round, task, strength * (2 * largest(view) + delta))
-        moved: Vec = x - x.dtype.type(mu) * (task.grad(x, view.batch()) + x.dtype.type(strength) * pull)
-        return moved
+        new_model: Vec = x - x.dtype.type(mu) * (task.grad(x, view.batch()) + x.dtype.type(strength) * pull)
+        return new_model
 
-    def _average_chunk(self, state: State, chunks: Mat, valid: np.ndarray) -> State:
-        """Take one round of the current average; once complete, keep it and start the next chunk."""
+    def _average_chunk(self, state: State, chunks: Mat, is_valid: np.ndarray) -> State:
+        """Take one round of averaging the current chunk. Once its average is complete, store it and start the next."""
         rounds, size = len(self.info.roots), len(state.mean)
-        number, done = divmod(state.age, rounds) if rounds else (self._chunk_count, 0)
-        if number >= self._chunk_count:
+        chunk_index, completed_rounds = divmod(state.age, rounds) if rounds else (self._chunk_count, 0)
+        if chunk_index >= self._chunk_count:
             return state._replace(age=state.age + 1)
-        mean = Averaging(state.mean, done).updated(chunks, valid, self.info.roots)
+        mean = Averaging(state.mean, completed_rounds).updated(chunks, is_valid, self.info.roots)
         if not mean.complete(self.info.roots):
             return state._replace(mean=mean.x, age=state.age + 1)
         moments = state.moments.copy()
-        moments[number * size : (number + 1) * size] = mean.x
-        fresh = moments[(number + 1) * size : (number + 2) * size]
-        return state._replace(moments=moments, mean=fresh if len(fresh) else mean.x, age=state.age + 1)
+        moments[chunk_index * size : (chunk_index + 1) * size] = mean.x
+        next_chunk = moments[(chunk_index + 1) * size : (chunk_index + 2) * size]
+        return state._replace(moments=moments, mean=next_chunk if len(next_chunk) else mean.x, age=state.age + 1)
 
     def _moments(self, state: State, models: Mat, weights: Vec, layers: list[MatrixLayer]) -> Vec:
-        """Return this rank's term of A for S1 or S2, whichever is next: the upper triangles of all layers."""
-        triangles, rows_next = [], state.turns % 2 == 0
+        """Return this rank's term of the moment matrix A, as the concatenated upper triangles of all layers.
+
+        The moments are for S1 or S2, whichever is updated next.
+        """
+        triangles, updates_rows = [], state.turns % 2 == 0
         for layer, left, right in zip(layers, state.left, state.right, strict=True):
-            local, metric = layer.matrix(state.x).astype(np.float64), right if rows_next else left
-            terms = [(self.settings.delta, local)]
-            terms += [(w / 2, local - layer.matrix(model)) for w, model in zip(weights, models, strict=True)]
-            parts = [weight * (v if rows_next else v.T) @ metric @ (v.T if rows_next else v) for weight, v in terms]
+            own_matrix, metric = layer.matrix(state.x).astype(np.float64), right if updates_rows else left
+            terms = [(self.settings.delta, own_matrix)]
+            terms += [(w / 2, own_matrix - layer.matrix(model)) for w, model in zip(weights, models, strict=True)]
+            parts = [
+                weight * (v if updates_rows else v.T) @ metric @ (v.T if updates_rows else v) for weight, v in terms
+            ]
             total = np.sum(parts, axis=0)
             triangles.append(total[np.triu_indices(len(total))])
         return np.concatenate(triangles)
@@ -215,25 +225,25 @@ class OnGraph(Algorithm[State]):
         """Update S1 or S2 of all layers from the average of all ranks' moments."""
         if state.turns < 0:
             return state._replace(turns=0)
-        rows, metrics, at = state.turns % 2 == 0, [], 0
+        updates_rows, metrics, offset = state.turns % 2 == 0, [], 0
         for layer in layers:
-            size = layer.rows if rows else layer.columns
-            upper, at = state.moments[at : at + size * (size + 1) // 2], at + size * (size + 1) // 2
+            size = layer.rows if updates_rows else layer.columns
+            triangle, offset = state.moments[offset : offset + size * (size + 1) // 2], offset + size * (size + 1) // 2
             matrix = np.zeros((size, size))
-            matrix[np.triu_indices(size)] = upper
+            matrix[np.triu_indices(size)] = triangle
             metrics.append(precision(matrix + np.triu(matrix, 1).T, self.settings.eps))
         state = state._replace(turns=state.turns + 1)
-        return state._replace(left=tuple(metrics)) if rows else state._replace(right=tuple(metrics))
+        return state._replace(left=tuple(metrics)) if updates_rows else state._replace(right=tuple(metrics))
 
 
 def precision(a: Mat, eps: float) -> Mat:
-    """Return (A D / tr A + eps I)^-1 over its largest eigenvalue, (D, D); I where A is 0."""
+    """Return (A D / tr A + eps I)^-1 of A = ``a`` (D, D), divided by its largest eigenvalue, or I if A is 0."""
     values, vectors = np.linalg.eigh(a)
-    values = np.maximum(values, 0)  # below 0 only by rounding or malicious messages
+    values = np.maximum(values, 0)  # Only rounding or malicious messages make them negative.
     if not values.mean() > 0:
         return np.eye(len(a))
-    spread = values / values.mean() + eps
-    inverse: Mat = (vectors * (spread.min() / spread)) @ vectors.T
+    variances = values / values.mean() + eps
+    inverse: Mat = (vectors * (variances.min() / variances)) @ vectors.T
     return inverse
 
 
