@@ -1,4 +1,4 @@
-"""Cross-validation along a path: what ``Voted`` keeps of each fold, and the order in which it tries values.
+"""Cross-validation for ``Voted``: the state of each fold, and the order in which the values of a setting are tried.
 
 The folds take turns at each value, so messages are no longer than without tuning. Each fold goes on from its own state
 at the previous value, and never from that of another fold, which has seen its held-out rows.
@@ -20,24 +20,26 @@ from dmtl.core.types import Needs, Task, Vec, View
 __all__ = ["SAME", "Folds", "descend_path", "start_fold"]
 
 SAME = 1e-3
-"""The difference of two scores that may be due to where their runs have ended."""
+"""The tolerance within which two scores count as equal, because their runs have not converged exactly."""
 _WORTHWHILE = 0.006
 """The least gain that a further value must promise once gains are shrinking, because solvers are slow far out."""
 _FIRST_CHECK = 2
-"""A trial first checks for convergence after ``Accelerated.trial``; with exact sums after this many times as long."""
+"""The factor by which exact sums delay a trial's first convergence check beyond ``Accelerated.trial`` rounds."""
 
 
 class Folds(NamedTuple):
-    """The progress of the folds at one value."""
+    """The progress of cross-validation at one value of a setting."""
 
     current: int
+    """The index of the fold that is running."""
     states: tuple[Any, ...]
     """The state of the method in each fold, at the end of its last trial."""
     final: Any
-    """An initial state of the last run, whose solver may be another. Reading a checkpoint needs its structure."""
+    """An initial state of the final run, whose solver may be another. Reading a checkpoint needs its structure."""
     loss: float = 0.0
+    """The sum of the held-out losses in the folds before the current one."""
     rows: int = 0
-    """The sum of the held-out losses in the folds before the current one, and the number of these rows."""
+    """The number of held-out rows in the folds before the current one."""
 
     def advance(self, state: Any, task: Task) -> Folds:
         """Return the progress after the current fold has ended in ``state``."""
@@ -47,29 +49,33 @@ class Folds(NamedTuple):
 
 
 def _sum_held_out_losses(task: Task, x: Vec) -> tuple[float, int]:
+    """Return the sum of the losses of the model ``x`` on the held-out rows, and the number of these rows."""
     losses = task.held_out_losses(x[None])
     return float(losses.sum()), losses.size
 
 
-def start_fold(choice: Choice, previous: Any, is_warm: bool, view: View) -> Any:
-    """Start a trial at the model of the fold's ``previous`` state, or if ``is_warm`` with all that its solver keeps."""
+def start_fold(choice: Choice, previous_state: Any, is_warm: bool, view: View) -> Any:
+    """Return the initial state of a fold's next trial, which starts at the model of its ``previous_state``.
+
+    If ``is_warm``, the trial also takes over the solver's other variables, where the solver supports that.
+    """
     until = cast(Until, choice.algorithm)
     solver = until.inner
     rounds = solver._count_trial_rounds(choice.task, is_warm)
     if is_warm and rounds:
-        warmed = cast(Accelerated[Any], solver).warmed(previous.inner, choice.task, view)
-        state = until.around(warmed, choice.task, view)
+        warm_state = cast(Accelerated[Any], solver).warmed(previous_state.inner, choice.task, view)
+        state = until.around(warm_state, choice.task, view)
     elif is_warm and isinstance(solver, Coupled):  # Its duals are feasible for every strength and ridge.
-        state = each(until.around, previous.inner, choice.task, view)
+        state = each(until.around, previous_state.inner, choice.task, view)
     else:
-        state = each(until.init, previous.x, choice.task, view)
+        state = each(until.init, previous_state.x, choice.task, view)
     if not rounds or solver.steps_taken(state.inner) is not None:
         return state
     return state._replace(question=rounds * (_FIRST_CHECK if Needs.STATIC in solver.needs else 1))
 
 
 def _promises_more(scores: Vec) -> bool:
-    """Return whether to search beyond the first of these scores, if gains go on changing by the same factor."""
+    """Return whether to search beyond the first of these scores, assuming that the gains change geometrically."""
     gains = np.diff(scores)
     if scores[0] > scores[1:].min() - SAME:
         return False
@@ -77,30 +83,37 @@ def _promises_more(scores: Vec) -> bool:
 
 
 def descend_path(path: Path, scores: Vec) -> tuple[int, bool]:
-    """Return the index to try next and False, or the chosen index and True.
+    """Return (the index to try next, False), or (the chosen index, True) if the search along the path is over.
 
-    The search goes from strong to weak until the loss has clearly risen, and beyond the first grid while an end is the
-    best. It chooses the value nearest to the minimum of a parabola through the best score and its two neighbours.
+    ``scores`` is NaN for untried values. The search goes from strong to weak penalties until the loss has clearly
+    risen, and continues beyond the initial grid while the value at an end is the best. It chooses the value nearest to
+    the minimum of a parabola through the best score and its two neighbours.
     """
-    tried = np.flatnonzero(~np.isnan(scores))
-    if len(tried) < 2:
-        return path.before + len(tried) * path.stride, False
-    known = scores[tried]
-    stronger = int(tried[0]) - path.stride
-    weaker = int(tried[-1]) + path.stride
-    is_flat = np.ptp(known) < SAME  # A penalty that is far too strong gives the same models at every value.
-    is_open = weaker < len(scores) - path.after and known[-1] < known.min() + np.log(AS_GOOD)
-    if stronger >= 0 and _promises_more(known):
-        return stronger, False
-    has_faded = path.fades and known[-2] - known[-1] < np.log(AS_GOOD)
-    if weaker < len(scores) and not has_faded and (is_open or is_flat or _promises_more(known[::-1])):
-        return weaker, False
+    tried_indices = np.flatnonzero(~np.isnan(scores))
+    if len(tried_indices) < 2:
+        return path.before + len(tried_indices) * path.stride, False
+    tried_scores = scores[tried_indices]
+    stronger_index = int(tried_indices[0]) - path.stride
+    weaker_index = int(tried_indices[-1]) + path.stride
+    is_flat = np.ptp(tried_scores) < SAME  # A penalty that is far too strong gives the same models at every value.
+    is_still_competitive = weaker_index < len(scores) - path.after and tried_scores[-1] < tried_scores.min() + np.log(
+        AS_GOOD
+    )
+    if stronger_index >= 0 and _promises_more(tried_scores):
+        return stronger_index, False
+    has_faded = path.fades and tried_scores[-2] - tried_scores[-1] < np.log(AS_GOOD)
+    if (
+        weaker_index < len(scores)
+        and not has_faded
+        and (is_still_competitive or is_flat or _promises_more(tried_scores[::-1]))
+    ):
+        return weaker_index, False
     if is_flat:
         return path.first, True
-    best = int(known.argmin())
-    middle = min(max(best, 1), len(known) - 2)
-    left, right = known[[middle - 1, middle + 1]] - known[middle]
-    if len(known) < 3 or left + right <= 0:
-        return int(tried[best]), True
-    offset = float(np.clip((left - right) / (2 * (left + right)), -1, 1))
-    return int(tried[middle]) + round(path.stride * offset), True
+    best_position = int(tried_scores.argmin())
+    middle = min(max(best_position, 1), len(tried_scores) - 2)
+    left_rise, right_rise = tried_scores[[middle - 1, middle + 1]] - tried_scores[middle]
+    if len(tried_scores) < 3 or left_rise + right_rise <= 0:
+        return int(tried_indices[best_position]), True
+    offset = float(np.clip((left_rise - right_rise) / (2 * (left_rise + right_rise)), -1, 1))
+    return int(tried_indices[middle]) + round(path.stride * offset), True

@@ -1,4 +1,4 @@
-"""What a tuned run has tried and chosen, as its last event stores it."""
+"""The record of the values that a tuned run has tried and chosen, which is stored in the run's last event."""
 
 from __future__ import annotations
 
@@ -15,15 +15,16 @@ __all__ = ["Search", "list_searches", "read_chosen"]
 
 
 class Search(msgspec.Struct, frozen=True):
-    """The search along one path. Values are written as on the command line, such as ``strength=10%``."""
+    """The search along one path of values. They are written as on the command line, such as ``strength=10%``."""
 
     chosen: str
+    """The chosen value."""
     losses: dict[str, float]
-    """The held-out loss of each value that was tried, over the lowest one."""
+    """The held-out loss of each value that was tried, divided by the lowest such loss."""
 
 
 def list_searches(algorithm: Algorithm[Any], state: Any) -> list[Search]:
-    """Return the searches of a rank; none if it does not tune, or has not chosen yet."""
+    """Return the searches of a rank. The list is empty if the rank does not tune, or has not chosen yet."""
     method: Any = algorithm
     while not isinstance(method, Tuned):
         if not (hasattr(method, "inner") and hasattr(state, "inner")):
@@ -34,14 +35,16 @@ def list_searches(algorithm: Algorithm[Any], state: Any) -> list[Search]:
         return []
     losses = iter(np.exp(state.scores) if isinstance(method, Voted) else state.losses)
     searches = []
-    for path, chosen in zip(method.paths, method.list_labels(state), strict=True):
-        tried = {label: float(loss) for label, loss in zip(path.labels, losses, strict=False) if 0 < loss < np.inf}
-        lowest = min(tried.values(), default=1.0)
-        searches.append(Search(chosen, {label: loss / lowest for label, loss in tried.items()}))
+    for path, chosen_label in zip(method.paths, method.list_labels(state), strict=True):
+        loss_by_label = {
+            label: float(loss) for label, loss in zip(path.labels, losses, strict=False) if 0 < loss < np.inf
+        }
+        min_loss = min(loss_by_label.values(), default=1.0)
+        searches.append(Search(chosen_label, {label: loss / min_loss for label, loss in loss_by_label.items()}))
     return searches
 
 
 def read_chosen(searches: list[Search]) -> dict[str, float | str]:
-    """Return the chosen value of each setting. A percentage stays a text."""
+    """Return the chosen value of each setting. A percentage stays a string."""
     pairs = (setting.split("=") for search in searches for setting in search.chosen.split(","))
     return {key: text if text.endswith("%") else int(text) if text.isdigit() else float(text) for key, text in pairs}

@@ -18,18 +18,18 @@ from dmtl.core.types import Algorithm, Block, Inbox, Mix, Needs, Recovery, S, Ta
 __all__ = ["Certified", "CertifiedStop", "State"]
 
 _EXACT = Needs.FRESH | Needs.UNDIRECTED | Needs.STATIC | Needs.UNSCREENED
-"""needs of an exact average of numbers that travel with the method's messages"""
+"""The requirements of an exact average of numbers that are appended to the method's messages."""
 
 _MORE = 2
-"""numbers added to each message"""
+"""The count of numbers that are appended to each message."""
 _ENDLESS = 1e10
-"""stands for a term that is infinite or larger, because a message with an infinite number is invalid"""
+"""The cap that replaces any larger or infinite term, because a message with an infinite number is invalid."""
 _KNOWN = 1e9
-"""the largest bound: a sum with an endless term in it is far above it"""
+"""The largest bound that is reported. A sum that contains a capped term is far above it."""
 _MISSED = -(2.0**40)
-"""sent in place of an average: somewhere a message was missing, so no sum can be trusted any more"""
+"""The marker that replaces the average once a message was missing anywhere, so that no sum can be trusted."""
 _OVER = 2 * _MISSED
-"""sent in place of an average, and the bound with it: the run has ended"""
+"""The marker that replaces the average once the run has ended. The final bound is sent with it."""
 
 
 class Certified(Algorithm[S]):
@@ -39,48 +39,48 @@ class Certified(Algorithm[S]):
 
     @abstractmethod
     def lacks(self, task: Task) -> str:
-        """What the bound would need that this task, or a setting, does not have; empty where there is a bound."""
+        """Name a requirement of the bound that this task or a setting does not meet, or return an empty string."""
 
     @abstractmethod
     def certificate(self, state: S, task: Task, view: View) -> float:
-        """This rank's term, after a round in which all messages arrived; the sum of all ranks' terms is the bound.
+        """Return this rank's term of the bound, after a round in which all messages have arrived.
 
-        Infinite where none is known yet.
+        The bound is the sum of all ranks' terms. A term that is not known yet is infinite.
         """
 
     @abstractmethod
     def certified_model(self, state: S) -> Vec:
-        """(d,) the model to which the term belongs: the current one, or the one sent in the last round."""
+        """Return the model (d,) to which the term belongs: the current model, or the one sent in the last round."""
 
 
 class State(NamedTuple):
-    """The method's state, and two bounds in progress: ranks average one while they agree on the one before."""
+    """The method's state, and two bounds in progress. Ranks average one while they agree on the previous one."""
 
     x: Vec
-    """(d,) the method's model; at the end the one to which the bound belongs"""
+    """(d,) The method's model. At the end of the run it is the model to which the bound belongs."""
     inner: Any
-    """the method's state"""
+    """The method's state."""
     mean: Averaging
-    """(1,) the average of all ranks' terms for the models ``sampled``"""
+    """(1,) The running average of all ranks' terms for their models in ``sampled``."""
     sampled: Vec
-    """(d,)"""
+    """(d,) This rank's model for the bound whose terms are being averaged."""
     most: Largest
-    """(1,) the largest of the ranks' sums for the models ``held``"""
+    """(1,) The running maximum of the ranks' sums of terms for their models in ``held``."""
     held: Vec
-    """(d,)"""
+    """(d,) This rank's model for the previous bound, on which the ranks are agreeing."""
     bound: float
-    """the last bound on which all ranks agree; infinite before the first, and once ``whole`` is false"""
+    """The last bound on which all ranks agree. It is infinite before the first one, and once ``whole`` is false."""
     whole: bool
-    """whether no rank is known to have missed a message; it stays false"""
+    """Whether no rank is known to have missed a message. Once false, it stays false."""
     over: bool
-    """whether the run has ended, with the models ``held``"""
+    """Whether the run has ended. The final model is then ``held``."""
     told: bool
-    """whether the neighbours know that"""
+    """Whether the neighbours have been notified that the run has ended."""
 
 
 @dataclass(frozen=True, slots=True)
 class CertifiedStop(Algorithm[State]):
-    """Another method with a termination rule: all ranks stop once the optimality gap is at most ``gap``.
+    """A wrapper that stops a method on all ranks once the optimality gap is at most ``gap``.
 
     Each rank has a term of a bound (``Certified``). An exact average of S rounds, S the number of distinct nonzero
     eigenvalues of the graph's Laplacian, gives every rank the sum, equal up to rounding. The largest of these sums,
@@ -90,15 +90,15 @@ class CertifiedStop(Algorithm[State]):
     final models, whatever the method has done since. The bound is exact up to the rounding of sums of T terms. It costs
     two numbers per message, and the computation of the terms once in S rounds.
 
-    *Deaths.* The sum is that of all ranks, so a missing message makes it false. A rank that misses one says so in place
-    of its average from then on, and so does every rank that hears it; they state no bound any more. So no false bound
-    is stated, whoever dies and whenever. Proof: let a message to p_0 be missing before the average ends, and p_0, ..,
-    p_q be a shortest path, q <= D. At that end p_0 knows, or is dead. If this is true of p_i, it is a round later of
-    p_i+1, which receives the news or misses a message. So p_q knows after D rounds, when it would state the bound.
-    A rank that knows of a death keeps the models of the last average that ended before, and decides nothing. The others
-    still decide alike, because whatever they would need has reached them. A rank that ends says so in one more message,
-    and whoever hears it ends too, with the models it has kept, and passes it on. So after a death the survivors end one
-    after the other, or all go on.
+    *Deaths.* The sum is that of all ranks, so a missing message makes it false. A rank that misses one sends a marker
+    in place of its average from then on, and so does every rank that receives the marker. These ranks state no bound
+    any more. So no false bound is stated, whoever dies and whenever. Proof: let a message to p_0 be missing before the
+    average ends, and p_0, .., p_q be a shortest path, q <= D. At that end p_0 knows, or is dead. If this is true of
+    p_i, it is a round later of p_i+1, which receives the news or misses a message. So p_q knows after D rounds, when it
+    would state the bound. A rank that knows of a death keeps the models of the last average that ended before, and
+    decides nothing. The others still decide alike, because whatever they would need has reached them. A rank that ends
+    sends an end marker in one more message. Each receiver ends too, with the model that it has kept, and passes the
+    marker on. So after a death the survivors end one after the other, or all go on.
 
     It has no defence against Byzantine ranks.
     """
@@ -114,11 +114,11 @@ class CertifiedStop(Algorithm[State]):
 
     @property
     def recovery(self) -> Recovery:
-        """That of the method, but the bound is a sum over all ranks."""
+        """The method's reaction to a lost rank, but at least a restart, because the bound is a sum over all ranks."""
         return Recovery.RESTARTS if self.inner.recovery is Recovery.GOES_ON else self.inner.recovery
 
     def lacks(self, task: Task) -> str:
-        """Return what the bound would need that this task does not have."""
+        """Name a requirement of the bound that this task does not meet, or return an empty string."""
         return self.inner.lacks(task)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
@@ -126,7 +126,7 @@ class CertifiedStop(Algorithm[State]):
         return self.inner.metrics(state.inner, view)
 
     def done(self, state: State) -> bool:
-        """Return whether the bound is at most ``gap``."""
+        """Return whether the bound is at most ``gap``, and the neighbours have been notified of that."""
         return state.told
 
     def optimality_gap(self, state: State) -> float:
@@ -134,48 +134,53 @@ class CertifiedStop(Algorithm[State]):
         return state.bound
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return (f, d + 2), the method's shape with two more numbers; (1, 2) for a method without messages."""
+        """Return the method's shape with two more numbers, (f, d + 2), or (1, 2) for a method without messages."""
         f, d = self.inner.message_shape(task)
         return (f, d + _MORE) if f else (1, _MORE)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method; no bound is known before the first exchange."""
         inner = self.inner.init(x0, task, view)
-        unknown = np.array([_ENDLESS], x0.dtype)
-        return State(inner.x, inner, Averaging(unknown), inner.x, Largest(unknown), inner.x, np.inf, True, False, False)
+        capped_term = np.array([_ENDLESS], x0.dtype)
+        return State(
+            inner.x, inner, Averaging(capped_term), inner.x, Largest(capped_term), inner.x, np.inf, True, False, False
+        )
 
     def send(self, state: State, view: View) -> tuple[Vec, ...] | Block:
-        """Send the method's message, with both numbers behind its first vector and zeros behind the others."""
+        """Send the method's message, with the average and the maximum appended to its first vector.
+
+        All other vectors are padded with zeros.
+        """
         messages = self.inner.send(state.inner, view)
         mean = state.mean.x if state.whole else np.full_like(state.mean.x, _MISSED)
-        more = np.concatenate((mean, state.most.x))
+        extra_numbers = np.concatenate((mean, state.most.x))
         if state.over:
-            more[:] = _OVER, state.bound
+            extra_numbers[:] = _OVER, state.bound
         if isinstance(messages, tuple):
-            behind = [more, *[np.zeros_like(more)] * (len(messages) - 1)]
-            return tuple(map(np.append, messages, behind)) if messages else (more,)
-        longer = np.zeros((*messages.shape[:2], messages.shape[2] + _MORE), messages.dtype)
-        longer[..., :-_MORE] = messages
-        longer[:, 0, -_MORE:] = more
-        return longer
+            suffixes = [extra_numbers, *[np.zeros_like(extra_numbers)] * (len(messages) - 1)]
+            return tuple(map(np.append, messages, suffixes)) if messages else (extra_numbers,)
+        extended_messages = np.zeros((*messages.shape[:2], messages.shape[2] + _MORE), messages.dtype)
+        extended_messages[..., :-_MORE] = messages
+        extended_messages[:, 0, -_MORE:] = extra_numbers
+        return extended_messages
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take the method's step, and one round for both numbers."""
+        """Take the method's step, and one round of both the average and the maximum."""
         if state.over:
             return state._replace(told=True)
-        received = inbox.messages[:, 0, -_MORE:]
-        if state.whole and not (inbox.valid.all() and (received[:, 0] != _MISSED).all()):
+        extra_numbers = inbox.messages[:, 0, -_MORE:]
+        if state.whole and not (inbox.valid.all() and (extra_numbers[:, 0] != _MISSED).all()):
             state = state._replace(whole=False, bound=np.inf)
-        ended = received[inbox.valid & (received[:, 0] == _OVER), 1]
-        if len(ended):
-            return state._replace(x=state.held, bound=float(ended[0]), over=True)
+        final_bounds = extra_numbers[inbox.valid & (extra_numbers[:, 0] == _OVER), 1]
+        if len(final_bounds):
+            return state._replace(x=state.held, bound=float(final_bounds[0]), over=True)
         inner = self.inner.step(state.inner, _strip_bounds(inbox, *self.inner.message_shape(task)), mix, task, view)
         mean = state.mean
-        most = state.most.updated(received[:, 1:], inbox.valid)
+        maximum = state.most.updated(extra_numbers[:, 1:], inbox.valid)
         if not mean.complete(self.info.roots):
-            mean = mean.updated(received[:, :1], inbox.valid, self.info.roots)
-        state = state._replace(x=inner.x, inner=inner, mean=mean, most=most)
-        if state.whole and most.complete(self.info.diameter):
+            mean = mean.updated(extra_numbers[:, :1], inbox.valid, self.info.roots)
+        state = state._replace(x=inner.x, inner=inner, mean=mean, most=maximum)
+        if state.whole and maximum.complete(self.info.diameter):
             state = self._accept_bound(state)
         if state.over or not (state.whole and mean.complete(self.info.roots)):
             return state
@@ -189,22 +194,22 @@ class CertifiedStop(Algorithm[State]):
     def _next_bound(self, inner: Any, task: Task, view: View) -> Averaging:
         """Start the average of the ranks' terms.
 
-        A term far below 0 is raised, so that it cannot hide an endless one; the sum remains a bound.
+        A term far below 0 is raised, so that it cannot cancel another rank's capped term. The sum remains a bound.
         """
-        local = self.inner.certificate(inner, task, view)
-        local = min(max(local, -_ENDLESS / (2 * self.info.ranks)), _ENDLESS) if isfinite(local) else _ENDLESS
-        return Averaging(np.array([local], inner.x.dtype))
+        term = self.inner.certificate(inner, task, view)
+        term = min(max(term, -_ENDLESS / (2 * self.info.ranks)), _ENDLESS) if isfinite(term) else _ENDLESS
+        return Averaging(np.array([term], inner.x.dtype))
 
     def _accept_bound(self, state: State) -> State:
-        """Return the state after all ranks agree on the bound for the models ``held``."""
-        largest = float(state.most.x[0])
-        if largest <= self.gap:
-            return state._replace(x=state.held, bound=largest, over=True)
-        return state._replace(bound=largest if largest <= _KNOWN else np.inf)
+        """Return the state after all ranks agree on the bound for ``held``. It ends the run if that is small enough."""
+        bound = float(state.most.x[0])
+        if bound <= self.gap:
+            return state._replace(x=state.held, bound=bound, over=True)
+        return state._replace(bound=bound if bound <= _KNOWN else np.inf)
 
 
 def _strip_bounds(inbox: Inbox, f: int, d: int) -> Inbox:
-    """Return the method's part of the messages; those with an invalid number behind them count as missing."""
+    """Return the method's part of the messages. A message with an invalid appended number counts as missing."""
     rows = tuple(row[:, :d] for row in inbox.rows[:f])
     flat = np.concatenate(rows, axis=1) if rows else inbox.flat[:, :0]
     age = np.where(inbox.valid, inbox.age, -1)

@@ -27,19 +27,21 @@ class Cut(NamedTuple):
 
     @classmethod
     def of(cls, task: Task, private: tuple[str, ...]) -> Cut:
-        """Return the slices for a task with named layers."""
-        kept = tuple(layer.where for name, layer in task.layers.items() if name in private)
-        return cls(task.dim, tuple(layer.where for name, layer in task.layers.items() if name not in private), kept)
+        """Return the slices for a task with named layers, given the names of the ``private`` layers."""
+        private_spans = tuple(layer.where for name, layer in task.layers.items() if name in private)
+        return cls(
+            task.dim, tuple(layer.where for name, layer in task.layers.items() if name not in private), private_spans
+        )
 
     def whole(self, shared: Vec, private: Vec) -> Vec:
-        """Return the model (d,) from both parts."""
+        """Return the full model (d,) that consists of the ``shared`` and the ``private`` parameters."""
         w = np.empty(self.dim, shared.dtype)
         for part, spans in ((shared, self.shared), (private, self.private)):
-            at = 0
+            offset = 0
             for span in spans:
                 size = span.stop - span.start
-                w[span] = part[at : at + size]
-                at += size
+                w[span] = part[offset : offset + size]
+                offset += size
         return w
 
 
@@ -52,8 +54,8 @@ class Shared(Halving):
     """A task as a function of the shared parameters, with given values of the private ones.
 
     With a ``rate`` each call of ``grad`` also takes a step on the private parameters, with their part of the same
-    gradient, so that a round with several gradients has as many steps on both. The object lives for one round; the
-    state takes over its private parameters.
+    gradient, so that both parts take the same number of steps in a round. The object lives for one round, after which
+    its private parameters are stored in the state.
     """
 
     __slots__ = ("cut", "names", "private", "rate", "task")
@@ -67,19 +69,19 @@ class Shared(Halving):
 
     @property
     def dim(self) -> int:
-        """Number of shared parameters."""
+        """The number of shared parameters."""
         return sum(span.stop - span.start for span in self.cut.shared)
 
     @property
     def layers(self) -> Mapping[str, Layer]:
         """The shared layers, with their slices of the shared vector."""
         layers = {}
-        at = 0
+        offset = 0
         for name, layer in self.task.layers.items():
             if name not in self.names:
                 size = layer.where.stop - layer.where.start
-                layers[name] = Layer(slice(at, at + size), layer.shape)
-                at += size
+                layers[name] = Layer(slice(offset, offset + size), layer.shape)
+                offset += size
         return layers
 
     def _list_tensor_shapes(self, layer: str) -> list[tuple[int, ...]]:
@@ -90,7 +92,7 @@ class Shared(Halving):
         return self.task.loss(self.cut.whole(w, self.private), rng)
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
-        """Return the gradient by the shared parameters, and take a step on the private ones."""
+        """Return the gradient with respect to the shared parameters, and take a step on the private ones."""
         gradient = self.task.grad(self.cut.whole(w, self.private), rng)
         if self.rate:
             self.private = self.private - self.rate * select_parameters(gradient, self.cut.private)
@@ -102,12 +104,12 @@ class Shared(Halving):
 
     @property
     def batches(self) -> int:
-        """Mini-batches in an epoch."""
+        """The number of mini-batches in an epoch."""
         return self.task.batches
 
     @property
     def held_out_rows(self) -> int:
-        """Number of held-out rows."""
+        """The number of held-out rows."""
         return self.task.held_out_rows
 
     def held_out_losses(self, models: Mat) -> Mat:
@@ -115,7 +117,7 @@ class Shared(Halving):
         return self.task.held_out_losses(self._whole(models))
 
     def half_grads(self, pair: Mat, rng: np.random.Generator | None = None) -> Mat:
-        """Return the gradients (2, q) on both halves of the rows; 0 where the task has no halves."""
+        """Return the gradients (2, q) on both halves of the rows, or zeros if the task has no halves."""
         if not isinstance(self.task, Halving):
             return np.zeros_like(pair)
         return np.array(
@@ -123,12 +125,13 @@ class Shared(Halving):
         )
 
     def half_losses(self, models: Mat, which: int) -> Mat:
-        """Return the losses (m, rows) of ``models`` (m, q) on one half; no rows where the task has no halves."""
+        """Return the losses (m, rows) of ``models`` (m, q) on one half, or (m, 0) if the task has no halves."""
         if not isinstance(self.task, Halving):
             return np.zeros((len(models), 0))
         return self.task.half_losses(self._whole(models), which)
 
     def _whole(self, models: Mat) -> Mat:
+        """Return the full models (m, d) that combine the shared parts ``models`` (m, q) with the private part."""
         return np.array([self.cut.whole(row, self.private) for row in models]).reshape(len(models), self.cut.dim)
 
 
@@ -141,16 +144,16 @@ class State(NamedTuple):
     """The whole model, the method's state, and the private parameters."""
 
     x: Vec
-    """(d,)"""
+    """(d,) The whole model."""
     inner: Any
-    """the method's state, of the shared part"""
+    """The method's state, which covers only the shared part."""
     private: Vec
-    """(p,)"""
+    """(p,) The private parameters."""
 
 
 @dataclass(frozen=True, slots=True)
 class Personal(Wrapped[State]):
-    """Another method on a part of the model: some layers are private, and no message contains them.
+    """A wrapper that runs a method on a part of the model. The other layers are private, and are never sent.
 
     Problem: min over the shared u and all private v_i of sum_i f_i(u_i, v_i), with the method's own coupling of the
     u_i. Each gradient that the method takes at u also moves v: v_i+ = v_i - mu grad_v f_i(u, v_i), mu the method's own
@@ -164,7 +167,7 @@ class Personal(Wrapped[State]):
 
     inner: Algorithm[Any]
     private: tuple[str, ...]
-    """names of the private layers"""
+    """The names of the private layers."""
 
     def _unwrap(self) -> Method:
         return self.inner._unwrap()
@@ -175,25 +178,25 @@ class Personal(Wrapped[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method at the shared part of ``x0``."""
-        part = self._part(task, select_parameters(x0, Cut.of(task, self.private).private), view)
-        inner = self.inner.init(select_parameters(x0, part.cut.shared), part, view)
-        return State(part.cut.whole(inner.x, part.private), inner, part.private)
+        shared_task = self._part(task, select_parameters(x0, Cut.of(task, self.private).private), view)
+        inner = self.inner.init(select_parameters(x0, shared_task.cut.shared), shared_task, view)
+        return State(shared_task.cut.whole(inner.x, shared_task.private), inner, shared_task.private)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take the method's step, which also moves the private part."""
-        part = self._part(task, state.private, view)
-        inner = self.inner.step(state.inner, inbox, mix, part, view)
-        return State(part.cut.whole(inner.x, part.private), inner, part.private)
+        shared_task = self._part(task, state.private, view)
+        inner = self.inner.step(state.inner, inbox, mix, shared_task, view)
+        return State(shared_task.cut.whole(inner.x, shared_task.private), inner, shared_task.private)
 
     def predictors(self, state: State) -> tuple[Mat, Vec]:
         """Return the whole model."""
         return state.x[None], np.ones(1)
 
     def _inference(self, state: State, task: Task) -> Inference | None:
-        return None  # That of the shared part would not describe the whole model.
+        return None  # Inference on the shared part would not describe the whole model.
 
     def evaluate(self, state: State, task: Task) -> Mapping[str, float]:
-        """Return the method's evaluation, of the whole model."""
+        """Return the method's evaluation of the whole model."""
         return self.inner.evaluate(state.inner, self.message_task(state, task))
 
     def message_task(self, state: State, task: Task) -> Shared:
@@ -201,10 +204,11 @@ class Personal(Wrapped[State]):
         return Shared(task, self.private, state.private)
 
     def judging_tasks(self, state: State, task: Task, view: View) -> Sequence[Task]:
-        """Return those of the method for the shared part."""
+        """Return the tasks on which a screen judges the method's vectors, restricted to the shared part."""
         return self.inner.judging_tasks(state.inner, self.message_task(state, task), view)
 
     def _part(self, task: Task, private: Vec, view: View) -> Shared:
+        """Return the task of the shared part, whose gradients also move the ``private`` parameters in this round."""
         step = self.inner.step_size
         assert step is not None  # The plan has checked this.
         return Shared(task, self.private, private, rate(step, view.round))

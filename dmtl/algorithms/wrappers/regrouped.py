@@ -1,23 +1,23 @@
-"""A method that starts again on the graph that is left when a rank dies, and on the larger one when a rank returns.
+"""A wrapper that restarts a method on the remaining graph when a rank dies, and on the larger graph when one returns.
 
 Theory of operation
 -------------------
-Exact averages, tracked sums, duals and the questions of termination all rest on a graph that stays the same, and on
+Exact averages, tracked sums, duals and the checks for termination all rest on a graph that stays the same, and on
 ranks that are in the same phase. They are not mended one by one. The ranks that can still reach each other agree on
 their graph (``Census``), and in the same round all of them begin a new *attempt*: the whole method, with its tuning and
 its termination, as it would be planned for that graph. Ranks, rounds and messages are translated here, so the method
 knows nothing of a death, and all that is proven of it holds for the survivors.
 
 *No wrong message is used.* A rank that misses a message takes no step with it, and sends its census from the next round
-on. A rank that receives a census does the same. So the news travels as fast as the damage would.
+on. A rank that receives a census does the same. So the notice of a loss spreads as fast as its effects would.
 
-*No model is given up for a worse one.* A rank shows the models of its last attempt until the new one has terminated, or
-has had enough rounds. If the run has not so many rounds left, the ranks stop with what they have.
+*No model is given up for a worse one.* A rank reports the models of its last attempt until the new one has terminated,
+or has had enough rounds. If the run has too few rounds left, the ranks stop with their current models.
 
 Until a message is missing the state is the method's own, and so are all messages and checkpoints.
 
 Silence must mean that a rank has gone, and ranks must follow the protocol: one that lies can make the others start
-again for ever. ``experiment.recovery`` says for which runs that holds.
+again for ever. ``experiment.recovery`` decides for which runs these conditions hold.
 """
 
 from __future__ import annotations
@@ -51,70 +51,75 @@ class Network(Protocol):
     """The run as it would be on the part of the graph that a rank can reach without the ``silent`` links."""
 
     rounds: int
-    """of the whole run"""
+    """The number of rounds of the whole run."""
     warm: bool
-    """whether an attempt starts from the models of the last one"""
+    """Whether an attempt starts from the models of the previous attempt."""
     start: NDArray[np.int64]
-    """``Links.start`` of the whole graph"""
+    """The offsets ``Links.start`` of each rank's links in the whole graph."""
 
     def info(self, rank: int, silent: Silent) -> GraphInfo:
-        """The numbers of that part."""
+        """Return the properties of the connected component that contains ``rank`` without the ``silent`` links."""
 
     def enough(self, changed: int, info: GraphInfo) -> int:
-        """The rounds after which an attempt on a part is as good as a run that has ``changed`` in that round."""
+        """Return the rounds that an attempt on a component needs to match a run interrupted in round ``changed``."""
 
     def node(self, rank: int, silent: Silent) -> tuple[Node, NDArray[np.intp]]:
-        """The rank's node there, and the rows of its neighbours among all; DmtlError if the method cannot run there."""
+        """Return the rank's node in its component, and the indices of its remaining neighbours among all of them.
+
+        Raise DmtlError if the method cannot run on that component.
+        """
 
 
 class Attempt(NamedTuple):
-    """The method on one graph."""
+    """One run of the method on one graph."""
 
     rank: int
-    """in the whole graph"""
+    """The rank's number in the whole graph."""
     silent: Silent
-    """the links that it does without"""
+    """The silent links, which this attempt does not use."""
     began: int
-    """its first round"""
+    """The first round of this attempt."""
     model: Any
-    """the method's state; None where only the model is known"""
+    """The method's state, or None if only the model is known."""
     trust: Vec
+    """The screen's trust in each neighbour of this attempt."""
 
 
 class State(NamedTuple):
     """The state of a rank since a message was first missing."""
 
     x: Vec
-    """(d,) the model that it shows"""
+    """(d,) The model that the rank reports."""
     census: Census
+    """This rank's knowledge of the silent links, on which the ranks agree before each new attempt."""
     heard: Mask
-    """(k,) the neighbours whose last messages have arrived"""
+    """(k,) Whether the last message of each neighbour has arrived."""
     kept: Attempt | None
-    """the earlier attempt that ``x`` is of; None: it is of the running one"""
+    """The earlier attempt to which ``x`` belongs, or None if ``x`` belongs to the running attempt."""
     running: Attempt | None = None
-    """None during a census"""
+    """The running attempt, or None during a census."""
     over: bool = False
-    """whether the running attempt has terminated; without one, whether the ranks have found that none can begin"""
+    """Whether the running attempt has terminated or, without one, whether the ranks have found that none can begin."""
 
 
 def call_census(state: Any, view: View, x: Vec | None = None) -> State:
-    """Return the state of a rank that is not in step with the others, and calls for a census in this round.
+    """Return the state of a rank that is out of step with the others, and so starts a census in this round.
 
-    ``state`` is its last one; None where only its model ``x`` is known.
+    ``state`` is the rank's last state, or None if only its model ``x`` is known.
     """
-    first = Attempt(view.rank, _NONE, 0, state, view.trust)
-    kept = (state.kept or state.running) if isinstance(state, State) else first
-    heard = np.ones(len(view.sources), np.bool_)
-    return State(state.x if x is None else x, Census.begun(view.round, view.round), heard, kept)
+    first_attempt = Attempt(view.rank, _NONE, 0, state, view.trust)
+    kept_attempt = (state.kept or state.running) if isinstance(state, State) else first_attempt
+    has_arrived = np.ones(len(view.sources), np.bool_)
+    return State(state.x if x is None else x, Census.begun(view.round, view.round), has_arrived, kept_attempt)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Regrouped(Wrapped[Any]):
-    """Another method, which survives deaths and returns by new attempts."""
+    """A wrapper that restarts a method in a new attempt whenever a rank dies or returns."""
 
     inner: Algorithm[Any]
     shape: tuple[int, int]
-    """that of a message"""
+    """The shape (f, d) of a message."""
     network: Network
 
     def __repr__(self) -> str:
@@ -131,7 +136,7 @@ class Regrouped(Wrapped[Any]):
         return state.over
 
     def send(self, state: Any, view: View) -> tuple[Vec, ...] | Block:
-        """Send the method's message in the shape of all others, or the census."""
+        """Send the method's message, padded to the run's message shape, or send the census."""
         if self.done(state):  # Other ranks of its process may go on, and to them it has left.
             return tuple(np.full(self.shape, silence(state.x.dtype)))
         if not isinstance(state, State):
@@ -139,59 +144,63 @@ class Regrouped(Wrapped[Any]):
         _refuse_batch(view)
         if state.running is None:
             return tuple(state.census.message(self.shape, state.x.dtype))
-        node, rows, own = self._locate(state.running, view)
-        sent = node.algorithm.send(state.running.model, own)
+        node, neighbour_indices, attempt_view = self._locate(state.running, view)
+        messages = node.algorithm.send(state.running.model, attempt_view)
         size = int(np.prod(node.message_shape))
-        common = isinstance(sent, tuple)
-        block = np.zeros((1 if common else len(view.targets), *self.shape), state.x.dtype)
-        block.reshape(len(block), -1)[[0] if common else rows, :size] = np.reshape(
-            sent, (1 if common else len(rows), size)
+        is_broadcast = isinstance(messages, tuple)
+        block = np.zeros((1 if is_broadcast else len(view.targets), *self.shape), state.x.dtype)
+        block.reshape(len(block), -1)[[0] if is_broadcast else neighbour_indices, :size] = np.reshape(
+            messages, (1 if is_broadcast else len(neighbour_indices), size)
         )
-        return tuple(block[0]) if common else block
+        return tuple(block[0]) if is_broadcast else block
 
     def meanwhile(self, state: Any, task: Task, view: View) -> Any:
-        """Let the method compute; a later attempt does that in its step."""
+        """Let the method compute while its messages are in transit. After a census, its step does that work."""
         return state if isinstance(state, State) else self.inner.meanwhile(state, task, view)
 
     def step(self, state: Any, inbox: Inbox, mix: Mix, task: Task, view: View) -> Any:
-        """Take the method's step if the links are as they were, else a round of the census."""
-        plain = not isinstance(state, State)
+        """Take the method's step if the links are unchanged, or else take one round of the census."""
+        is_first_attempt = not isinstance(state, State)
         # Silence and a census both end in a NaN.
-        if plain and not np.isnan(inbox.flat[1:, -1]).any():
+        if is_first_attempt and not np.isnan(inbox.flat[1:, -1]).any():
             return self.inner.step(state, inbox, mix, task, view)
         _refuse_batch(view)
         if self.done(state):
             return state
-        heard = inbox.age >= 0
-        marked, received = reports(inbox, view.round, int(self.network.start[-1]))
-        if plain and heard.all() and not marked.any():
+        has_arrived = inbox.age >= 0
+        is_census, census_reports = reports(inbox, view.round, int(self.network.start[-1]))
+        if is_first_attempt and has_arrived.all() and not is_census.any():
             return self.inner.step(state, inbox, mix, task, view)
-        if plain:
+        if is_first_attempt:
             state = call_census(state, view)._replace(census=Census.begun(-1, -1))
         census = state.census.sent(capacity(self.shape, state.x.dtype))
-        latest = max((report.changed for report in received), default=-1)
-        # A neighbour of this attempt that knows of no later change has not started with the others.
-        astray = marked[self._locate(state.running, view)[1]].any() if state.running else census.changed < 0
-        if (heard != state.heard).any() or (astray and latest <= census.changed):
-            latest = view.round
-        if latest > census.changed:
-            census = Census.begun(latest, view.round, self.network.start[view.rank] + np.flatnonzero(~heard))
+        change_round = max((report.changed for report in census_reports), default=-1)
+        # A neighbour in this attempt that sends a census without a later change has not started with the others.
+        is_out_of_step = is_census[self._locate(state.running, view)[1]].any() if state.running else census.changed < 0
+        if (has_arrived != state.heard).any() or (is_out_of_step and change_round <= census.changed):
+            change_round = view.round
+        if change_round > census.changed:
+            census = Census.begun(
+                change_round, view.round, self.network.start[view.rank] + np.flatnonzero(~has_arrived)
+            )
         elif state.running:
             return self._step_attempt(state, state.running, inbox, view)
-        return self._begin_attempt(State(state.x, census.updated(received), heard, state.kept or state.running), view)
+        return self._begin_attempt(
+            State(state.x, census.updated(census_reports), has_arrived, state.kept or state.running), view
+        )
 
     def ending(self, state: Any) -> str:
-        """Return that of the attempt whose model is shown."""
+        """Describe how the attempt whose model is reported has ended."""
         method, model = self._get_shown_attempt(state)
         return "" if model is None else method.ending(model)
 
     def optimality_gap(self, state: Any) -> float | None:
-        """Return the bound of that attempt, which is for the objective of its ranks."""
+        """Return the bound of the reported attempt, which refers to the objective of that attempt's ranks."""
         method, model = self._get_shown_attempt(state)
         return None if model is None else method.optimality_gap(model)
 
     def predictors(self, state: Any) -> tuple[Mat, Vec]:
-        """Return those of that attempt."""
+        """Return the predictors of the attempt whose model is reported."""
         method, model = self._get_shown_attempt(state)
         return (state.x[None], np.ones(1)) if model is None else method.predictors(model)
 
@@ -200,10 +209,14 @@ class Regrouped(Wrapped[Any]):
         if not isinstance(state, State):
             return method._finish(model, task)
         attempt = state.kept or state.running
-        if attempt is None or model is None or (final := method._finish(model, task)) is model:
+        if attempt is None or model is None or (final_state := method._finish(model, task)) is model:
             return state
-        attempt = attempt._replace(model=final)
-        return state._replace(x=final.x, kept=attempt) if state.kept else state._replace(x=final.x, running=attempt)
+        attempt = attempt._replace(model=final_state)
+        return (
+            state._replace(x=final_state.x, kept=attempt)
+            if state.kept
+            else state._replace(x=final_state.x, running=attempt)
+        )
 
     def _get_iterate(self, state: Any) -> Vec:
         method, model = self._get_shown_attempt(state)
@@ -219,29 +232,33 @@ class Regrouped(Wrapped[Any]):
         return Caution.UNSTATED if model is None else method._get_caution(model)
 
     def evaluate(self, state: Any, task: Task) -> Mapping[str, float]:
-        """Return the evaluation of that attempt."""
+        """Return the evaluation of the attempt whose model is reported."""
         method, model = self._get_shown_attempt(state)
         return task.evaluate(state.x) if model is None else method.evaluate(model, task)
 
     def steps_taken(self, state: Any) -> int | None:
-        """Return the steps of that attempt."""
+        """Return the number of steps of the attempt whose model is reported."""
         method, model = self._get_shown_attempt(state)
         return None if model is None else method.steps_taken(model)
 
     def metrics(self, state: Any, view: View) -> Mapping[str, Any]:
-        """Return the method's metrics; of a later attempt the numbers, because its arrays are for other neighbours."""
+        """Return the method's metrics. A later attempt gives only scalars, since its arrays are for fewer links."""
         if not isinstance(state, State):
             return self.inner.metrics(state, view)
         _refuse_batch(view)
-        unjudged = {"trust": np.full(len(view.sources), np.nan), "distance": [], "rejected": int((~state.heard).sum())}
+        default_metrics = {
+            "trust": np.full(len(view.sources), np.nan),
+            "distance": [],
+            "rejected": int((~state.heard).sum()),
+        }
         if state.running is None:
-            return unjudged
-        node, _, own = self._locate(state.running, view)
-        metrics = node.algorithm.metrics(state.running.model, own)
-        return unjudged | {name: value for name, value in metrics.items() if np.isscalar(value)}
+            return default_metrics
+        node, _, attempt_view = self._locate(state.running, view)
+        metrics = node.algorithm.metrics(state.running.model, attempt_view)
+        return default_metrics | {name: value for name, value in metrics.items() if np.isscalar(value)}
 
     def _get_shown_attempt(self, state: Any) -> tuple[Algorithm[Any], Any]:
-        """Return the method and the state of the attempt whose model is shown."""
+        """Return the method and the state of the attempt whose model is reported."""
         attempt = (state.kept or state.running) if isinstance(state, State) else None
         if attempt is None:
             return self.inner, state
@@ -257,10 +274,10 @@ class Regrouped(Wrapped[Any]):
             return state
         try:
             node, _ = network.node(view.rank, census.silent)
-            fits = np.prod(node.message_shape) <= np.prod(self.shape)
-            if not fits or view.round + 1 + network.enough(census.changed, info) > network.rounds:
+            has_room = np.prod(node.message_shape) <= np.prod(self.shape)
+            if not has_room or view.round + 1 + network.enough(census.changed, info) > network.rounds:
                 return state._replace(over=True)
-        except DmtlError:  # The settings do not suit so few ranks, and all of them find that.
+        except DmtlError:  # The settings do not suit so few ranks, and all of them reach this conclusion.
             return state._replace(over=True)
         start = node.start(state.x if network.warm else None)
         attempt = Attempt(view.rank, census.silent, view.round + 1, start.model, start.view.trust)
@@ -268,26 +285,26 @@ class Regrouped(Wrapped[Any]):
 
     def _step_attempt(self, state: State, attempt: Attempt, inbox: Inbox, view: View) -> State:
         """Take a step of an attempt, with the messages of its links."""
-        node, rows, own = self._locate(attempt, view)
+        node, neighbour_indices, attempt_view = self._locate(attempt, view)
         f, d = node.message_shape
-        block = inbox.flat[np.append(0, rows + 1), : f * d].reshape(1 + len(rows), f, d)
-        messages = inbox_of(block, inbox.age[rows])
-        mixer = Mixer(node.rule, own, attempt.model, ((),) * f, messages)
-        model = node.algorithm.step(attempt.model, messages, mixer, node.task, own)
+        block = inbox.flat[np.append(0, neighbour_indices + 1), : f * d].reshape(1 + len(neighbour_indices), f, d)
+        messages = inbox_of(block, inbox.age[neighbour_indices])
+        mixer = Mixer(node.rule, attempt_view, attempt.model, ((),) * f, messages)
+        model = node.algorithm.step(attempt.model, messages, mixer, node.task, attempt_view)
         state = state._replace(running=attempt._replace(model=model, trust=mixer.trusted))
-        over = node.algorithm.done(model)
+        is_over = node.algorithm.done(model)
         info = self.network.info(view.rank, attempt.silent)
-        if state.kept and not over and own.round + 1 < self.network.enough(state.census.changed, info):
+        if state.kept and not is_over and attempt_view.round + 1 < self.network.enough(state.census.changed, info):
             return state
-        return state._replace(x=model.x, kept=None, over=over)
+        return state._replace(x=model.x, kept=None, over=is_over)
 
     def _locate(self, attempt: Attempt, view: View) -> tuple[Node, NDArray[np.intp], View]:
-        """Return the node of an attempt, the rows of its neighbours, and its view of this round."""
-        node, rows = self.network.node(view.rank, attempt.silent)
-        return node, rows, node.view._replace(round=view.round - attempt.began, trust=attempt.trust)
+        """Return the node of an attempt, the indices of its neighbours among all neighbours, and its current view."""
+        node, neighbour_indices = self.network.node(view.rank, attempt.silent)
+        return node, neighbour_indices, node.view._replace(round=view.round - attempt.began, trust=attempt.trust)
 
 
 def _refuse_batch(view: View) -> None:
-    """Have the members of a node batch step one by one: each has a graph of its own."""
+    """Raise BatchError for a node batch, so that its nodes step one by one. Each of them has its own graph."""
     if isinstance(cast(object, view.rank), Batched):
         raise BatchError("ranks regroup")

@@ -16,7 +16,7 @@ from dmtl.core.types import Algorithm, Inbox, Method, Mix, S, Task, Vec, View
 __all__ = ["Online", "Serving", "State", "Streamed"]
 
 _RECENT = 50
-"""rounds in the windowed error"""
+"""The number of rounds over which the recent error is averaged."""
 
 
 class Serving(Algorithm[S]):
@@ -26,36 +26,36 @@ class Serving(Algorithm[S]):
 
     @abstractmethod
     def serve(self, state: S, inbox: Inbox, view: View) -> S:
-        """The state after this round's messages, without learning from any row."""
+        """Return the state after processing this round's messages, without learning from any row."""
 
 
 class Online(NamedTuple):
-    """Performance of the models on rows that were new to them."""
+    """The performance of a rank's models on rows that they had not seen yet."""
 
     rows: int
-    """number of rows"""
+    """The number of rows that were scored."""
     loss: float
-    """sum of their losses"""
+    """The sum of the losses of these rows."""
     wrong: float
-    """number of wrong classes, or sum of squared errors"""
+    """The number of misclassified rows, or in regression the sum of the squared errors."""
     recent: Vec
-    """(50,) errors of the last rounds, at the round modulo 50; NaN where there is none yet"""
+    """(50,) The errors of the last rounds, indexed by the round modulo 50. Entries without an error yet are NaN."""
 
     @classmethod
     def start(cls) -> Online:
-        """Return the figures before the first row."""
+        """Return the statistics before the first row."""
         return cls(0, 0.0, 0.0, np.full(_RECENT, np.nan))
 
     def score(self, task: Windowed, w: Vec, round: int) -> Online:
-        """Return the figures after predicting the rows of that round with ``w``."""
+        """Return the statistics after the model ``w`` has predicted the rows of ``task`` in this ``round``."""
         loss, error = task.surprise(w)
         rows = task.training_rows
-        recent = self.recent.copy()
-        recent[round % _RECENT] = error
-        return Online(self.rows + rows, self.loss + rows * loss, self.wrong + rows * error, recent)
+        recent_errors = self.recent.copy()
+        recent_errors[round % _RECENT] = error
+        return Online(self.rows + rows, self.loss + rows * loss, self.wrong + rows * error, recent_errors)
 
     def metrics(self) -> dict[str, float]:
-        """Return the figures by name."""
+        """Return the online metrics by name."""
         if not self.rows:
             return {"online_rows": 0}
         return {
@@ -70,25 +70,25 @@ class State(NamedTuple):
     """The method's state, and the performance of its models."""
 
     x: Vec
-    """(d,) the method's model"""
+    """(d,) The method's model."""
     inner: Any
-    """the method's state"""
+    """The method's state."""
     online: Online
     over: bool
-    """whether the rows had ended before the last round"""
+    """Whether the stream had run out of rows before the last round."""
 
 
 @dataclass(frozen=True, slots=True)
 class Streamed(Wrapped[State]):
-    """Another method on a stream: each round brings ``rows`` new training rows, in the order of the data.
+    """A wrapper that runs a method on a stream: each round brings ``rows`` new training rows, in the data's order.
 
     Test, then train: in round t the model is scored on the rows of round t, and then the method makes its step with the
     loss of these rows alone. Before round 0 the method uses the rows of round 0, for a first gradient step for example;
-    the model that is scored on them does not contain that step. The last round has the remaining rows. After it the
-    rank stops learning and ignores messages, and repeats its last message, so that neighbours with more rows can use
-    it. A method that needs a message of every neighbour in every round (``Serving``) goes on computing sums with the
-    others, and its model stays fixed.
-    The performance so far is part of the state: sums over all rows, and the errors of the last 50 rounds.
+    the model that is scored on them does not contain that step. The last round has the remaining rows. After that round
+    the rank stops learning and ignores messages, and repeats its last message, so that neighbours with more rows can
+    use it. A method that needs a message of every neighbour in every round (``Serving``) goes on computing sums with
+    the others, and its model stays fixed. The performance so far is part of the state: sums over all rows, and the
+    errors of the last 50 rounds.
 
     Cesa-Bianchi and Lugosi, "Prediction, learning, and games", Cambridge, 2006.
     """
@@ -116,10 +116,11 @@ class Streamed(Wrapped[State]):
         return State(inner.x, inner, online, False)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """Return the performance and the method's metrics; trust is NaN on a rank that ignores messages."""
-        more = self.inner.metrics(state.inner, view)
+        """Return the online metrics and the method's metrics. The trust is NaN on a rank that ignores messages."""
+        inner_metrics = self.inner.metrics(state.inner, view)
         trust = {"trust": np.full(len(view.sources), np.nan)} if state.over else {}
-        return {**state.online.metrics(), **more, **trust}
+        return {**state.online.metrics(), **inner_metrics, **trust}
 
     def _window(self, task: Task, round: int) -> Task:
+        """Return the task restricted to the training rows of one ``round``."""
         return cast(Windowed, task).window(round * self.rows, (round + 1) * self.rows)

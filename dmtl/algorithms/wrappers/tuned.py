@@ -20,7 +20,7 @@ __all__ = ["AS_GOOD", "Choice", "Path", "State", "Tuned"]
 
 
 AS_GOOD = 1.02
-"""ratio of two held-out losses up to which one says no more than the other"""
+"""The ratio up to which two held-out losses count as equally good."""
 
 
 class Choice(NamedTuple):
@@ -34,37 +34,42 @@ class Path(NamedTuple):
     """The values of one setting, in the order in which they are tried."""
 
     labels: tuple[str, ...]
+    """Each value as it is written on the command line."""
     first: int
-    """index of the value that the setting has while others are chosen before it"""
+    """The index of the value that the setting has while earlier settings are being tuned."""
     before: int = 0
+    """The number of extra values before the initial grid. They only count while the best value is next to them."""
     after: int = 0
-    """values at the start and at the end that only count while the best one is next to them"""
+    """The number of extra values after the initial grid. They only count while the best value is next to them."""
     close: bool = False
-    """whether a solver may keep its whole state from one value to the next; after a leap it would lag behind"""
+    """Whether successive values are so close that a solver may keep its whole state. After a leap it would lag."""
     stride: int = 0
-    """with folds, the distance between the values that are tried; the others can only be chosen. 0: all are tried"""
+    """With folds, the distance between tried indices, or 0 to try all. The values in between can still be chosen."""
     counts: bool = False
-    """whether the values are whole numbers, which may change the shape of messages"""
+    """Whether the values are whole numbers, which may change the shape of messages."""
     fades: bool = False
-    """whether each weaker value has a fraction of the effect of the one before it, as for a small ridge"""
+    """Whether each weaker value has only a fraction of the effect of the previous one, as for a small ridge."""
 
 
 class State(NamedTuple):
     """The run in progress, and the held-out losses of those before it."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     inner: Any
-    """the state of the method with its present settings"""
+    """The state of the method with its current settings."""
     began: int
-    """the round in which it started"""
+    """The round in which the current run started."""
     stage: int
-    """number of runs before it"""
+    """The number of runs before the current one."""
     losses: Vec
-    """(m,) mean held-out loss of each value; infinite for those to come"""
+    """(m,) The mean held-out loss of each value. It is infinite for the values that are not tried yet."""
     asked: Question
+    """The state of the reduction that gives all ranks the mean held-out loss."""
     asking: bool
+    """Whether the reduction of the held-out losses is in progress."""
     over: bool
+    """Whether the final run has ended."""
 
     @property
     def _resizable(self) -> tuple[str, ...]:
@@ -74,28 +79,32 @@ class State(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Tuned(Wrapped[State]):
-    """A method that first tries the values of some settings, each from the last one's models, and then learns all rows.
+    """A wrapper that tries the values of some settings with warm starts, and then learns all rows with the best.
 
     Each run ends once its models have converged, and then all ranks learn the mean held-out loss of their models. One
-    setting is chosen after the other, with the same bits on all ranks: the first value whose loss is within 2 % of the
-    lowest. Strong penalties come first, and a few held-out rows tell no more. The last run is that with the chosen
-    settings, on the held-out rows as well. Without messages each rank chooses alone.
+    setting is chosen after the other, with a bitwise equal result on all ranks: the first value whose loss is within 2
+    % of the lowest. Strong penalties come first, and a few held-out rows cannot resolve smaller differences. The final
+    run has the chosen settings, and trains on the held-out rows as well. Without messages each rank chooses alone.
 
-    One rank with large losses decides such a mean. So this is for ``agreement="trusting"``, and ``Voted`` the default.
+    One rank with large losses decides such a mean. So this is for ``agreement="trusting"``, and ``Voted`` is the
+    default.
 
     Warm starts along a path: Friedman, Hastie and Tibshirani, J. Statistical Software 33, 2010.
     """
 
     inner: Algorithm[Any]
-    """the method with its settings as they are given"""
+    """The method with the settings that the user has given."""
     paths: tuple[Path, ...]
     choice: Callable[[tuple[int, ...], bool], Choice] = field(repr=False, compare=False)
-    """from the index on each path followed by any fold, and whether to learn all rows, to what this rank runs"""
+    """A function that returns this rank's method and task.
+
+    It takes the index on each path, followed by the fold if there is one, and whether to learn all rows.
+    """
     shape: tuple[int, int]
-    """that of a message; the largest, if it depends on the settings"""
+    """The shape (f, d) of a message, or the largest shape if it depends on the settings."""
     reach: Reach = field(repr=False)
     is_padded: bool = field(default=False, kw_only=True)
-    """whether some settings or solvers send shorter messages than others"""
+    """Whether some settings or solvers send shorter messages than others."""
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with the first value of the first setting."""
@@ -103,13 +112,13 @@ class Tuned(Wrapped[State]):
         return self._start_run(x0, 0, losses, view)
 
     def together(self, members: Sequence[Tuned]) -> Tuned:
-        """Return the method of a node batch whose nodes have these methods, which differ in their tasks alone."""
+        """Return one method for a node batch, from the methods of its ``members``, which differ only in their tasks."""
 
         batches: dict[tuple[int, ...], tuple[Task, Task]] = {}  # One for each fold, since each copies the rows.
 
         @lru_cache(maxsize=2)
-        def of_all(indices: tuple[int, ...], last: bool) -> Choice:
-            methods, tasks = zip(*[member.choice(indices, last) for member in members], strict=True)
+        def get_batch_choice(indices: tuple[int, ...], is_final: bool) -> Choice:
+            methods, tasks = zip(*[member.choice(indices, is_final) for member in members], strict=True)
             if methods.count(methods[0]) < len(methods):
                 raise SplitError([*map(id, methods)])
             fold = indices[len(self.paths) :]
@@ -117,32 +126,38 @@ class Tuned(Wrapped[State]):
                 batches[fold] = (tasks[0], cast(Task, BatchedTask(tasks)))
             return Choice(methods[0], batches[fold][1])
 
-        return replace(self, choice=lambda indices, last: of_all(tuple(map(int, indices)), bool(last)))
+        return replace(
+            self, choice=lambda indices, is_final: get_batch_choice(tuple(map(int, indices)), bool(is_final))
+        )
 
     def done(self, state: State) -> bool:
-        """Return whether the last run has ended."""
+        """Return whether the final run has ended."""
         return state.over
 
     def list_labels(self, state: Any) -> list[str]:
-        """Return the present value of each setting."""
+        """Return the label of the current value of each setting."""
         return [path.labels[index] for path, index in zip(self.paths, self._get_indices(state), strict=False)]
 
     def ending(self, state: State) -> str:
-        """Return the chosen settings, and how the last run ended."""
+        """Describe the chosen settings, and how the final run ended."""
         if state.stage < len(state.losses):
             return f"{state.stage} of {len(state.losses)} settings were tried"
-        chosen = ", ".join(self.list_labels(state))
-        return f"chosen: {chosen}; {self._get_method(state).ending(state.inner)}"
+        labels = ", ".join(self.list_labels(state))
+        return f"chosen: {labels}; {self._get_method(state).ending(state.inner)}"
 
     def send(self, state: State, view: View) -> tuple[Vec, ...] | Block:
-        """Send the method's message, or the number of the question."""
+        """Send the method's message or, between two runs, this rank's number in the reduction of the losses."""
         if state.asking:
             return make_pause_message(state.asked, self.reach, self.shape, state.x.dtype)
-        sent = self._get_method(state).send(state.inner, self._make_inner_view(state, view))
+        messages = self._get_method(state).send(state.inner, self._make_inner_view(state, view))
         if (shape := self._get_present_shape(state)) == self.shape:
-            return sent
-        padding = [(0, largest - own) for largest, own in zip(self.shape, shape, strict=True)]
-        return tuple(np.pad(np.stack(sent), padding)) if isinstance(sent, tuple) else np.pad(sent, [(0, 0), *padding])
+            return messages
+        padding = [(0, padded_size - size) for padded_size, size in zip(self.shape, shape, strict=True)]
+        return (
+            tuple(np.pad(np.stack(messages), padding))
+            if isinstance(messages, tuple)
+            else np.pad(messages, [(0, 0), *padding])
+        )
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the shape to which the messages of all settings are padded."""
@@ -151,8 +166,8 @@ class Tuned(Wrapped[State]):
     def _get_present_shape(self, state: Any) -> tuple[int, int]:
         if not self.is_padded:
             return self.shape
-        algorithm, own = self._get_choice(state)
-        return algorithm.message_shape(own)
+        algorithm, trial_task = self._get_choice(state)
+        return algorithm.message_shape(trial_task)
 
     def _trim_inbox(self, state: Any, inbox: Inbox) -> Inbox:
         """Return the messages without their padding."""
@@ -167,21 +182,21 @@ class Tuned(Wrapped[State]):
         return self._get_method(state)._read_models(state.inner, messages, self._make_inner_view(state, view))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take the step of the present run, or one round of the question after it."""
+        """Take a step of the current run, or one round of the reduction of the held-out losses after it."""
         if state.over:
             return state
         if state.asking:
             return self._end_question(state._replace(asked=state.asked.updated(inbox, self.reach)), view)
-        algorithm, own = self._get_choice(state)
+        algorithm, trial_task = self._get_choice(state)
         inner = algorithm.step(
-            state.inner, self._trim_inbox(state, inbox), mix, own, self._make_inner_view(state, view)
+            state.inner, self._trim_inbox(state, inbox), mix, trial_task, self._make_inner_view(state, view)
         )
         state = state._replace(x=inner.x, inner=inner)
         if not algorithm.done(inner):
             return state
         if state.stage == len(state.losses):
             return state._replace(over=True)
-        loss, has_rows = held_out_loss(own, inner.x)
+        loss, has_rows = held_out_loss(trial_task, inner.x)
         return self._end_question(
             state._replace(asked=Question.begun(loss, has_rows, inner.x.dtype), asking=True), view
         )
@@ -190,41 +205,49 @@ class Tuned(Wrapped[State]):
         return self._get_choice(state).algorithm
 
     def message_task(self, state: State, task: Task) -> Task:
-        """Return the task for messages of the present run."""
-        algorithm, own = self._get_choice(state)
-        return algorithm.message_task(state.inner, own)
+        """Return the task for messages of the current run."""
+        algorithm, trial_task = self._get_choice(state)
+        return algorithm.message_task(state.inner, trial_task)
 
     def judging_tasks(self, state: State, task: Task, view: View) -> Sequence[Task]:
-        """Return those of the present run, padded like its messages, so that a screen has a state for every vector."""
-        algorithm, own = self._get_choice(state)
-        tasks = algorithm.judging_tasks(state.inner, own, self._make_inner_view(state, view))
+        """Return the tasks on which a screen judges the current run's vectors.
+
+        The list is padded like the messages, so that a screen has a state for every vector.
+        """
+        algorithm, trial_task = self._get_choice(state)
+        tasks = algorithm.judging_tasks(state.inner, trial_task, self._make_inner_view(state, view))
         return [*tasks, *[tasks[-1]] * (self.shape[0] - len(tasks))]
 
     def _end_question(self, state: State, view: View) -> State:
-        """Start the next run if the loss of the last one is known."""
-        answer = state.asked.answer(self.reach)
-        if answer is None:
+        """Start the next run if the ranks have agreed on the mean loss of the previous one."""
+        mean_loss = state.asked.answer(self.reach)
+        if mean_loss is None:
             return state
         losses = state.losses.copy()
-        losses[state.stage] = answer
+        losses[state.stage] = mean_loss
         return self._start_run(state.x, state.stage + 1, losses, view._replace(round=view.round + 1))
 
     def _start_run(self, x: Vec, stage: int, losses: Vec, view: View) -> State:
         """Start a run at the model ``x``."""
-        nothing = Question.begun(0.0, False, x.dtype)
-        state = State(x, None, view.round, stage, losses, nothing, False, False)
-        algorithm, own = self._get_choice(state)
-        inner = algorithm.init(x, own, self._make_inner_view(state, view))
+        empty_question = Question.begun(0.0, False, x.dtype)
+        state = State(x, None, view.round, stage, losses, empty_question, False, False)
+        algorithm, trial_task = self._get_choice(state)
+        inner = algorithm.init(x, trial_task, self._make_inner_view(state, view))
         return state._replace(x=inner.x, inner=inner)
 
     def _make_inner_view(self, state: Any, view: View) -> View:
+        """Return the view for the wrapped method, whose rounds count from the start of the current run."""
         return view._replace(round=view.round - state.began)
 
     def _get_choice(self, state: Any) -> Choice:
+        """Return the method and the task of the current run."""
         return self.choice(self._get_indices(state), state.stage == len(state.losses))
 
     def _get_indices(self, state: State) -> tuple[int, ...]:
-        """Return the index on each path: the best one, the one that is tried, or the one for later settings."""
+        """Return the current index on each path.
+
+        It is the chosen index on a finished path, the tried index on the current path, and ``first`` on a later path.
+        """
         indices = list[int]()
         start = 0
         for path in self.paths:

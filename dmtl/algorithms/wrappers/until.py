@@ -7,11 +7,11 @@ together: how much have the losses changed, or what is their mean error? During 
 all its entries. So messages keep their shape, no screen is involved, and the method goes on as if there had been no
 pause: its models are those of a run with a fixed number of rounds, bit for bit.
 
-After as many rounds as the diameter of the graph, every rank knows the largest of these numbers with the same bits, so
+After as many rounds as the diameter of the graph, every rank holds a bitwise equal maximum of these numbers, so
 all ranks decide alike in the same round. If the question is about a mean, an exact average comes first.
 
 Checks are scheduled by steps and not by rounds, because one step of 'mgda' may take a hundred rounds in which its model
-stays where it is.
+does not change.
 
 A run grows by half from one check to the next. So it is at most half as long again as needed, and the pauses cost
 little. "No change since the last check" also says more than one short step would, because a slow change has had a third
@@ -52,7 +52,7 @@ __all__ = [
 ]
 
 SETTLED = "settled"
-"""The goal that the models converge, as ``--stop`` spells it."""
+"""The goal that the models converge, by its name in ``--stop``."""
 STALLED = "stalled"
 """The goal that the mean loss stops falling."""
 FIRST = 20
@@ -60,9 +60,9 @@ FIRST = 20
 GROWTH = 1.5
 """The length of the run at a check, relative to its length at the previous one."""
 NOISE = 100
-"""A loss that never comes to rest may change by this many times the limit."""
+"""The factor by which the limit is relaxed for a noisy loss, which never becomes constant."""
 _SWING = 0.1
-"""The weight of the change to first order, which tasks that pull against each other hardly see in their losses."""
+"""The weight of the first-order change. It detects moves of coupled tasks that hardly show in their losses."""
 START = 0.01
 """This share of the initial loss is added to a loss, because beside a loss near 0 no change would be small enough."""
 _TINY = 1e-300
@@ -70,74 +70,77 @@ _TINY = 1e-300
 
 
 class Goal(NamedTuple):
-    """When a run ends."""
+    """The criterion by which a run ends."""
 
     figure: str
-    """``settled``, ``stalled`` or a metric"""
+    """The kind of goal, which is ``settled``, ``stalled`` or the name of a metric."""
     limit: float
-    """the largest relative change of a loss; the rounds without improvement; the largest value of the metric"""
+    """The largest relative change (``settled``), the rounds without improvement (``stalled``), or the metric's target.
+    """
     predictions: bool = False
-    """whether ``settled`` is judged by the predictions, and not by the losses"""
+    """Whether ``settled`` is judged by the predictions, and not by the losses."""
     scores: bool = False
-    """whether predictions are compared with their own size, because the slope of a loss with a kink says little"""
+    """Whether a change of the predictions is relative to their own size. The slope of a loss with a kink says little.
+    """
 
 
 class State(NamedTuple):
     """The method's state, and the check in progress."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     inner: Any
-    """the method's state"""
+    """The method's state."""
     round: int
-    """rounds of the method so far"""
+    """The number of rounds of the method so far, without the pauses."""
     question: int
-    """the ranks pause after that many steps"""
+    """The step count at which the ranks pause for the next check."""
     before: Vec
-    """(d,) the model at the last check"""
+    """(d,) The model at the last check."""
     start: float
-    """the loss at the start"""
+    """The loss at the start of the run."""
     last: float
-    """the loss at the last check; without bounded votes, for ``stalled`` the lowest mean so far"""
+    """The loss at the last check. For ``stalled`` without bounded votes, it is the lowest mean loss so far."""
     asked: Question
+    """The state of the reduction over all ranks in the current or last check."""
     trust: Vec
-    """(k,) the screen's trust before the pause"""
+    """(k,) The screen's trust before the pause."""
     pause: int
-    """rounds since the pause began, from 1 on; 0: there is none; -1: it has just ended"""
+    """The round of the current pause, counted from 1. It is -1 just after a pause, and otherwise 0."""
     answer: float
-    """the last answer; infinite before the first"""
+    """The result of the last check, which is infinite before the first check."""
     over: bool
+    """Whether the goal or the limit of rounds is reached."""
 
 
 class _Verdict(NamedTuple):
     """The result of a check."""
 
     reached: bool
-    """whether the goal is reached"""
+    """Whether the goal is reached."""
     answer: float
-    """the figure that is reported to the user"""
+    """The figure that is reported to the user."""
     loss: float
-    """the loss with which the next check compares"""
+    """The loss with which the next check compares."""
 
 
 @dataclass(frozen=True, slots=True)
 class Until(Wrapped[State]):
-    """Another method that ends by itself, on all ranks in the same round.
+    """A wrapper that ends a method once a goal is reached, on all ranks in the same round.
 
-    ``settled``: no rank's loss has changed by more than the limit since two thirds of the run, and none by more than
-    ten times the limit to first order. Where models never come to rest, on mini-batches or with random choices, the
-    mean loss may change by 100 times the limit.
-    Judged by predictions: (grad f(x) - grad f(x')) (x - x'), x' the model at two thirds of the run, is at most 2 f(x)
-    times the square of the limit on every rank. For least squares that compares the root mean square of the change of
-    the predictions with that of the residuals; for classes it is the divergence of the predicted probabilities.
-    ``stalled``: the mean loss on held-out rows, or on training rows where nothing is held out, is not lower than it was
-    so many rounds before.
-    A metric: its mean over all ranks that have it is at most the limit.
+    The goal ``settled`` means that no rank's loss has changed by more than the limit in the last third of the run, and
+    none by more than ten times the limit to first order. Where models never come to rest, on mini-batches or with
+    random choices, the mean loss may change by 100 times the limit. If it is judged by predictions, (grad f(x) - grad
+    f(x')) (x - x'), x' the model at two thirds of the run, is at most 2 f(x) times the square of the limit on every
+    rank. For least squares that compares the root mean square of the change of the predictions with that of the
+    residuals; for classes it is the divergence of the predicted probabilities. The goal ``stalled`` means that the mean
+    loss on held-out rows, or on training rows where nothing is held out, is not lower than it was ``limit`` rounds
+    before. A metric as the goal means that its mean over all ranks that have it is at most the limit.
 
     With ``bounded`` votes a mean loss is not compared with the last one. Each rank compares its own, and the mean is
     that of these changes, each of at most a quarter. So a rank with huge losses has no more say than any other.
 
-    It needs every message, and trusts every rank to follow the protocol.
+    The wrapper needs every message, and trusts every rank to follow the protocol.
 
     Ours, with the extrema of Cortes, Automatica 44, 2008, and the averages of Kibangou, CDC 2011.
     """
@@ -145,18 +148,18 @@ class Until(Wrapped[State]):
     inner: Algorithm[Any]
     goal: Goal
     shape: tuple[int, int]
-    """that of a message"""
+    """The shape (f, d) of a message."""
     reach: Reach = field(default=Reach(), repr=False)
     first: int = FIRST
-    """rounds before the first check, where each is a step"""
+    """The number of rounds before the first check, for a method that takes one step in each round."""
     noisy: bool = False
-    """whether models never come to rest"""
+    """Whether the models keep fluctuating, as with mini-batches."""
     most: int = 0
-    """rounds after which the first check ends the run, whatever the answer; 0: no limit"""
+    """The number of rounds after which the next check ends the run, whatever its result, or 0 for no limit."""
     frozen: bool = True
-    """whether a rank stops once it has reached the goal; else the others need its steps"""
+    """Whether a rank stops once it has reached the goal. If not, it goes on because other ranks need its steps."""
     bounded: bool = False
-    """whether ranks vote on the change of the mean loss"""
+    """Whether the ranks judge the change of the mean loss by bounded votes."""
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method; raise ConfigError for a metric that the task does not have."""
@@ -166,30 +169,30 @@ class Until(Wrapped[State]):
         return self.inner._count_trial_rounds(task, is_warm)
 
     def around(self, inner: Any, task: Task, view: View) -> State:
-        """Return the state around one of the method."""
+        """Return this wrapper's initial state around the method's state ``inner``, and schedule the first check."""
         figure, limit, *_ = self.goal
         if self.goal.scores and not isinstance(task, Dual):
             raise ConfigError("--stop scores needs a linear model with one score for each row. Use --stop steady=0.5%.")
         if figure not in (SETTLED, STALLED):
             _check_metric(figure, self.inner.evaluate(inner, task), view.rank)
-        start = number(task.loss(inner.x))
+        initial_loss = number(task.loss(inner.x))
         steps = self.inner.steps_taken(inner)
         if figure == STALLED:
-            until_check = int(limit)
+            steps_to_check = int(limit)
         elif steps is None:
-            until_check = self.first
+            steps_to_check = self.first
         elif isinstance(self.inner, Accelerated):
-            until_check = self.inner.first_question or FIRST
+            steps_to_check = self.inner.first_question or FIRST
         else:
-            until_check = FIRST
+            steps_to_check = FIRST
         return State(
             x=inner.x,
             inner=inner,
             round=view.round,
-            question=(view.round if steps is None else steps) + until_check,
+            question=(view.round if steps is None else steps) + steps_to_check,
             before=inner.x,
-            start=start,
-            last=np.inf if figure == STALLED or self.noisy else start,
+            start=initial_loss,
+            last=np.inf if figure == STALLED or self.noisy else initial_loss,
             asked=Question.begun(0.0, False, inner.x.dtype),
             trust=view.trust,
             pause=0,
@@ -202,10 +205,10 @@ class Until(Wrapped[State]):
         return self.inner.done(state.inner) or state.over
 
     def ending(self, state: State) -> str:
-        """Return the last answer in words, and what the method says."""
-        own = self.inner.ending(state.inner)
-        answer = self._describe_answer(state)
-        return f"{answer}; {own}" if own else answer
+        """Describe the result of the last check, followed by the method's own description of its ending."""
+        inner_ending = self.inner.ending(state.inner)
+        description = self._describe_answer(state)
+        return f"{description}; {inner_ending}" if inner_ending else description
 
     def _describe_answer(self, state: State) -> str:
         """Return in words how near the last check came to the goal."""
@@ -224,8 +227,8 @@ class Until(Wrapped[State]):
         if figure == STALLED and self.bounded:
             return f"losses {'no longer' if state.over else 'still'} fell within {limit:g} rounds"
         if figure == STALLED:
-            lowest = f"the mean loss was {state.last:.4g}"
-            return f"{lowest} and no lower {limit:g} rounds later" if state.over else lowest
+            description = f"the mean loss was {state.last:.4g}"
+            return f"{description} and no lower {limit:g} rounds later" if state.over else description
         return f"the mean {figure} is {answer:.4g}"
 
     def _describe_change(self, state: State) -> str:
@@ -238,13 +241,13 @@ class Until(Wrapped[State]):
         return f"no loss changed by more than {self._limit:.2g}"
 
     def send(self, state: State, view: View) -> tuple[Vec, ...] | Block:
-        """Send the method's message, or one number in all its entries."""
+        """Send the method's message or, during a check, a message with one number in all its entries."""
         if state.pause <= 0:
             return self.inner.send(state.inner, self._make_inner_view(state, view))
         return make_pause_message(state.asked, self.reach, self.shape, state.x.dtype)
 
     def meanwhile(self, state: State, task: Task, view: View) -> State:
-        """Let the method compute, unless it pauses."""
+        """Let the method compute while its messages are in transit, unless it is paused or has stopped."""
         if state.pause > 0 or (state.over and self.frozen):
             return state
         inner = self.inner.meanwhile(state.inner, task, self._make_inner_view(state, view))
@@ -256,7 +259,7 @@ class Until(Wrapped[State]):
         return self.inner._read_models(state.inner, messages, self._make_inner_view(state, view))
 
     def judging_tasks(self, state: State, task: Task, view: View) -> Sequence[Task]:
-        """Return those of the method in its own round, which does not count the pauses."""
+        """Return the tasks on which a screen judges the method's vectors. The method's round excludes the pauses."""
         return self.inner.judging_tasks(state.inner, task, self._make_inner_view(state, view))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -265,8 +268,8 @@ class Until(Wrapped[State]):
             return state
         if state.pause > 0:
             trust = view.trust if state.pause == 1 else state.trust
-            asked = state.asked.updated(inbox, self.reach)
-            return self._end_check(state._replace(asked=asked, trust=trust, pause=state.pause + 1), task)
+            question = state.asked.updated(inbox, self.reach)
+            return self._end_check(state._replace(asked=question, trust=trust, pause=state.pause + 1), task)
         inner_view = self._make_inner_view(state, view)
         mix._set_view(inner_view)
         inner = self.inner.step(state.inner, inbox, mix, task, inner_view)
@@ -275,11 +278,11 @@ class Until(Wrapped[State]):
         if steps >= state.question:
             return each(self._begin_check, state, task, self._make_inner_view(state, view))
         # The first check has no earlier one, so it compares with the model at two thirds of its steps.
-        early = self._by_predictions and state.answer == np.inf and GROWTH * steps <= state.question
-        return state._replace(before=inner.x) if early else state
+        is_early = self._by_predictions and state.answer == np.inf and GROWTH * steps <= state.question
+        return state._replace(before=inner.x) if is_early else state
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """Return the method's metrics; in a pause no message is judged."""
+        """Return the method's metrics. During a pause the trust is NaN, because no message is screened."""
         metrics = self.inner.metrics(state.inner, view)
         if state.pause > 1 or state.pause < 0:
             return {**metrics, "trust": np.full(len(view.sources), np.nan), "distance": []}
@@ -296,7 +299,10 @@ class Until(Wrapped[State]):
 
     @property
     def _limit(self) -> float:
-        """The goal's limit. Models that never rest are judged by losses, which change as the square of predictions."""
+        """The goal's limit. It is squared if noisy models are judged by their losses in place of their predictions.
+
+        Losses change as the square of predictions.
+        """
         return self.goal.limit**2 if self.goal.predictions and self.noisy else self.goal.limit
 
     def _count_steps(self, state: State) -> int:
@@ -305,16 +311,19 @@ class Until(Wrapped[State]):
         return state.round if steps is None else steps
 
     def _make_inner_view(self, state: State, view: View) -> View:
-        """Return the method's view: the node forgets the trust in a pause, and counts its rounds."""
+        """Return the view for the wrapped method, with its own round count and the trust from before a pause.
+
+        The node itself counts the rounds of a pause too, and forgets the trust during it.
+        """
         return view._replace(round=state.round, trust=state.trust if state.pause < 0 else view.trust)
 
     def _begin_check(self, state: State, task: Task, view: View) -> State:
-        """Begin a pause with this rank's own figure."""
+        """Begin a check, to which this rank contributes its own measurement."""
         value, has_value = self._measure(state, task, view)
         if self._votes:
-            previous = state.last
+            previous_loss = state.last
             state = state._replace(last=value)
-            value = vote(value, previous)
+            value = vote(value, previous_loss)
         if not (has_value or self.shape[0]):
             value = np.inf  # A rank that decides alone cannot reach a goal on rows that it lacks.
         question = Question.begun(value, has_value, state.x.dtype)
@@ -340,12 +349,12 @@ class Until(Wrapped[State]):
         )
 
     def _judge(self, answer: float, state: State, task: Task) -> _Verdict:
-        """Return what follows from the answer on which the ranks have agreed."""
+        """Return the verdict of a check, given the ``answer`` on which the ranks have agreed."""
         figure = self.goal.figure
         if self._votes and figure == STALLED:
             return _Verdict(answer >= 0 and isfinite(state.answer), answer, state.last)
         if self._votes and not isfinite(state.answer):
-            # The first vote has no loss to compare with. It is noted as a change by the whole size.
+            # The first vote has no loss to compare with. It is recorded as a relative change of 1.
             return _Verdict(False, 1.0, state.last)
         if self._votes:
             return _Verdict(abs(answer) <= NOISE * self._limit, abs(answer), state.last)
@@ -360,7 +369,7 @@ class Until(Wrapped[State]):
         return _Verdict(answer <= self._limit, answer, state.last)
 
     def _measure(self, state: State, task: Task, view: View) -> tuple[float, bool]:
-        """Return this rank's figure, and whether it has one."""
+        """Return the number that this rank contributes to a check, and whether it has such a number."""
         figure = self.goal.figure
         x = state.x
         if figure == STALLED:
@@ -379,52 +388,52 @@ class Until(Wrapped[State]):
         residual = 0.0
         if isinstance(self.inner, Accelerated):
             residual = self.inner.doubt(state.inner, task, view, distance)
-        if self.most and residual == 1:  # A trial does not wait for a solver that cannot tell; see ``start_fold``.
+        if self.most and residual == 1:  # A trial does not wait for a solver without an estimate; see ``start_fold``.
             residual = 0.0
         return max(distance(state.before), residual), True
 
 
-def _measure_change(task: Task, x: Vec, before: Vec, last: float, start: float) -> float:
-    """Return the relative change of the loss from ``last``, that of the model ``before``; ``start`` was the first."""
+def _measure_change(task: Task, x: Vec, previous_model: Vec, previous_loss: float, initial_loss: float) -> float:
+    """Return the relative change of the loss between ``previous_model``, which had ``previous_loss``, and ``x``."""
     loss = float(task.loss(x))
-    # The slope counts as well, because a loss that swings may be where it was before.
-    slope = _SWING * abs(float(task.grad(x) @ (x - before)))
-    return max(abs(loss - last), slope) / max(loss + START * start, _TINY)
+    # The slope counts as well, because an oscillating loss may have returned to its previous value.
+    slope = _SWING * abs(float(task.grad(x) @ (x - previous_model)))
+    return max(abs(loss - previous_loss), slope) / max(loss + START * initial_loss, _TINY)
 
 
-def _measure_distance(task: Task, start: float, x: Vec, before: Vec) -> float:
-    """Return how far the predictions of ``x`` are from those of ``before``, relative to their error."""
-    divergence = abs(float((task.grad(x) - task.grad(before)) @ (x - before)))
-    return float((divergence / max(2 * (float(task.loss(x)) + START * start), _TINY)) ** 0.5)
+def _measure_distance(task: Task, initial_loss: float, x: Vec, previous_model: Vec) -> float:
+    """Return the distance between the predictions of ``x`` and of ``previous_model``, relative to their error."""
+    divergence = abs(float((task.grad(x) - task.grad(previous_model)) @ (x - previous_model)))
+    return float((divergence / max(2 * (float(task.loss(x)) + START * initial_loss), _TINY)) ** 0.5)
 
 
-def _measure_scores(task: Dual, x: Vec, before: Vec) -> float:
-    """Return how far the scores of ``x`` are from those of ``before``, relative to their size."""
-    return float(np.linalg.norm(task.rows @ (x - before))) / max(float(np.linalg.norm(task.rows @ x)), _TINY)
+def _measure_scores(task: Dual, x: Vec, previous_model: Vec) -> float:
+    """Return the distance between the scores of ``x`` and of ``previous_model``, relative to their size."""
+    return float(np.linalg.norm(task.rows @ (x - previous_model))) / max(float(np.linalg.norm(task.rows @ x)), _TINY)
 
 
 @np.errstate(all="ignore")  # The data of a Byzantine rank may be anything.
-def steps_alone(task: Smooth, x: Vec, limit: float, most: int) -> int:
-    """Return after how many gradient steps of length 1 / L from ``x`` the loss has converged, at most ``most``."""
-    start = last = float(task.loss(x))
+def steps_alone(task: Smooth, x: Vec, limit: float, max_steps: int) -> int:
+    """Return the number of gradient steps of size 1 / L from ``x`` until the loss converges, at most ``max_steps``."""
+    initial_loss = previous_loss = float(task.loss(x))
     steps = 0
     next_check = FIRST
-    while next_check < most and task.smoothness > 0:
-        before = x
+    while next_check < max_steps and task.smoothness > 0:
+        previous_model = x
         for _ in range(next_check - steps):
             x = x - task.grad(x) / task.smoothness
-        if not _measure_change(task, x, before, last, start) > limit:
+        if not _measure_change(task, x, previous_model, previous_loss, initial_loss) > limit:
             return next_check
         steps = next_check
         next_check = ceil(GROWTH * steps)
-        last = float(task.loss(x))
-    return min(next_check, most)
+        previous_loss = float(task.loss(x))
+    return min(next_check, max_steps)
 
 
 def make_pause_message(
     question: Question, reach: Reach, shape: tuple[int, int], dtype: np.dtype[Any]
 ) -> tuple[Vec, ...]:
-    """Return the message of a pause, in the shape (f, d) of all others."""
+    """Return the message of a check, which repeats one number to fill the method's message ``shape`` (f, d)."""
     f, d = shape
     return (np.full(d, question.number(reach), dtype, like=question.most.x),) * f
 
@@ -436,7 +445,10 @@ def held_out_loss(task: Task, x: Vec) -> tuple[float, bool]:
 
 
 def _check_metric(name: str, metrics: Mapping[str, float], rank: int) -> None:
-    """Raise ConfigError for a metric that no rank can have; one without such rows has no say."""
-    part = name.rpartition("_")[0]
-    if name not in metrics and any(key.startswith(part) for key in metrics):
+    """Raise ConfigError if the metric ``name`` is unknown.
+
+    A rank that lacks the rows for the metric, such as test rows, raises nothing, and abstains from the checks.
+    """
+    prefix = name.rpartition("_")[0]
+    if name not in metrics and any(key.startswith(prefix) for key in metrics):
         raise ConfigError(f"--stop {name}: rank {rank} has no such metric. Known: {', '.join(metrics)}.")

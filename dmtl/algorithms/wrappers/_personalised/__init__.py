@@ -1,7 +1,7 @@
-"""The option ``--personalise``: a rank ends by weighing its neighbours' models against learning alone.
+"""The option ``--personalise``: in a last step, each rank weighs its neighbours' models against its own local fit.
 
-``method`` listens to the rounds of any method, and ``nearest_step`` or ``last_step`` draws the conclusion: the first if
-the ranks have started at their models of learning alone. ``limiting_step`` takes their place after rounds that have
-learnt their strength. ``own_rows`` has what all share, ``geometry`` measures and selects models, and ``posterior``
-compares priors by their evidence.
+``method`` wraps any method and records the models that arrive. The last step is in ``nearest_step`` if the ranks have
+started at their locally learnt models, and otherwise in ``last_step``. ``limiting_step`` replaces both after rounds
+that have learnt their own strength. ``own_rows`` has the code that all three share, ``geometry`` measures and selects
+models, and ``posterior`` compares priors by their evidence.
 """

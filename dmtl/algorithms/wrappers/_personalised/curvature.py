@@ -1,8 +1,9 @@
 """The features' factor of the Hessian of a likelihood, centred and in an eigenbasis.
 
-Newton's method needs it at about ten models. For classes with many features those decompositions would cost several
-times the rest of a run. There the axes of the rows are kept, and only the curvature along each axis is renewed. The
-gradient stays exact, so this changes the evidence of a prior, but not the mode that the steps approach.
+Newton's method needs this factor at about ten models. In classification with many features, so many decompositions
+would cost several times the rest of a run. In that case the axes of the rows are kept, and only the curvature along
+each axis is renewed. The gradient stays exact, so this changes the evidence of a prior, but not the mode that the steps
+approach.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ class Curvature(NamedTuple):
     values: Vec
     """(p,) The sums of squares along the axes."""
     axes: Mat
-    """(p, p) Orthonormal columns."""
+    """(p, p) The axes, as orthonormal columns."""
     mean_row: Vec
-    """(p,) Not standardised, and zero without an intercept."""
+    """(p,) The weighted mean row, which is not standardised. It is zero without an intercept."""
     level: float
     """The sum of the weights, or zero without an intercept."""
     is_exact: bool = True
@@ -33,40 +34,41 @@ class Curvature(NamedTuple):
 
 
 def centre_moments(moments: Mat, has_intercept: bool) -> tuple[Mat, Vec]:
-    """Return the sums of products (p, p) around the mean row, and that row (p,), given those around the origin."""
+    """Return the sums of products (p, p) around the mean row, and that row (p,), from the uncentred ``moments``."""
     if not has_intercept:
         return moments, np.zeros(len(moments))
     mean_row = moments[-1, :-1] / moments[-1, -1]
-    centred = moments[:-1, :-1] - np.outer(mean_row, moments[-1, :-1])
-    varies = centred.diagonal() > CANCELLATION * moments.diagonal()[:-1]
-    return centred * np.outer(varies, varies), mean_row
+    products = moments[:-1, :-1] - np.outer(mean_row, moments[-1, :-1])
+    is_varying = products.diagonal() > CANCELLATION * moments.diagonal()[:-1]
+    return products * np.outer(is_varying, is_varying), mean_row
 
 
 def decompose(products: Mat, scales: Vec) -> tuple[Vec, Mat]:
-    """Return the ascending eigenvalues (p,) and the eigenvectors of ``products`` (p, p) of features over ``scales``.
+    """Return the ascending eigenvalues (p,) and the eigenvectors of the features' ``products`` (p, p).
 
-    A constant feature is an axis by itself, and stays out of the decomposition.
+    Each feature is first divided by its entry in ``scales`` (p,). A constant feature is an axis by itself, and stays
+    out of the decomposition.
     """
-    varies = products.diagonal() > 0
-    constant = np.flatnonzero(~varies)
-    values = np.zeros(len(products))
+    is_varying = products.diagonal() > 0
+    constant_indices = np.flatnonzero(~is_varying)
+    eigenvalues = np.zeros(len(products))
     axes = np.zeros(products.shape)
-    axes[constant, np.arange(len(constant))] = 1
-    standardised = products[varies][:, varies] / np.outer(scales[varies], scales[varies])
-    values[len(constant) :], axes[varies, len(constant) :] = np.linalg.eigh(standardised)
-    return np.maximum(values, 0), axes
+    axes[constant_indices, np.arange(len(constant_indices))] = 1
+    scaled_products = products[is_varying][:, is_varying] / np.outer(scales[is_varying], scales[is_varying])
+    eigenvalues[len(constant_indices) :], axes[is_varying, len(constant_indices) :] = np.linalg.eigh(scaled_products)
+    return np.maximum(eigenvalues, 0), axes
 
 
 class RotatedRows:
-    """The rows ``x`` (m, q), with the constant 1 last if there is an intercept, along fixed ``axes`` (p, p)."""
+    """The rows ``x`` (m, q) in the basis of fixed ``axes`` (p, p). With an intercept, the last column is 1."""
 
     def __init__(self, x: Mat, mean_row: Vec, scales: Vec, axes: Mat) -> None:
         self._x = x
         self._mean_row = mean_row
         self._scales = scales
         self._axes = axes
-        to_axes = axes / scales[:, None]
-        self._squares = np.square(x[:, : len(axes)] @ to_axes - mean_row @ to_axes)
+        projection = axes / scales[:, None]
+        self._squares = np.square(x[:, : len(axes)] @ projection - mean_row @ projection)
 
     def weigh(self, weights: Vec) -> Curvature:
         """Return the curvature along the axes, if the rows have these ``weights`` (m,)."""

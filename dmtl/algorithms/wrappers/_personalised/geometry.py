@@ -1,4 +1,4 @@
-"""Lengths of models as a rank's own rows see them, and the robust centre of its neighbours' models.
+"""A metric on models that is derived from a rank's own rows, and the robust centre of its neighbours' models.
 
 A model is a matrix of slopes (p, c), for p features and c scores of a row, and then perhaps c intercepts. Its *level*
 is the score of the rank's mean row. Nothing in a ``Geometry`` depends on a message.
@@ -17,9 +17,9 @@ from dmtl.core.types import Block, Mat, Vec
 __all__ = ["Geometry"]
 
 _FAINT = 0.2
-"""The variance of the rows along a direction, relative to the mean variance, at which they check half of a claim."""
+"""The variance of the rows along a direction, relative to the mean variance, at which it counts as half verifiable."""
 _CHECKED_DISCOUNT = 0.8
-"""How much less a disagreement counts along a direction in which the rows can correct it."""
+"""The fraction by which a disagreement is discounted along a direction in which the rows can correct it."""
 _MOST_ROTATED = 2**25
 """The most entries of a table that is kept as ``RotatedRows``, which are dense even if the table is sparse."""
 
@@ -30,28 +30,28 @@ class Geometry:
     def __init__(self, task: Likelihood) -> None:
         _, moments, scores = task.expansion(np.zeros(task.dim))
         self.has_intercept = bool(task.intercepts)
-        centred, self.mean_row = centre_moments(moments, self.has_intercept)
+        products, self.mean_row = centre_moments(moments, self.has_intercept)
         total_weight = moments[-1, -1] if self.has_intercept else task.training_rows * task._mean_weight()
-        covariance = centred / total_weight
+        covariance = products / total_weight
         features = len(covariance)
         self.shape = features, len(scores)
         self.scales: Vec = find_own_scales(covariance.diagonal()[None])[0] if features else np.ones(0)
-        values, axes = decompose(covariance, self.scales)
-        variances = values[:, None]
+        eigenvalues, axes = decompose(covariance, self.scales)
+        variances = eigenvalues[:, None]
         self.total_variance = float(variances.sum()) or float(max(features, 1))
         mean_variance = self.total_variance / max(features, 1)
         self._to_axes = axes.T * self.scales
         self._checked = variances / (variances + _FAINT * mean_variance)
         # New rows also vary in the directions that few training rows have missed.
-        unspanned = features / (features + task.training_rows)
-        self.new_variances: Mat = (1 - unspanned) * variances + unspanned * mean_variance
+        unspanned_share = features / (features + task.training_rows)
+        self.new_variances: Mat = (1 - unspanned_share) * variances + unspanned_share * mean_variance
         """(p, 1) The variance of new rows along each axis, in ascending order."""
         self._new_deviations = np.sqrt(self.new_variances)
         self._task = task
         self._constant_curvature: Curvature | None = None
         if task.has_noise:  # Least squares has the same Hessian at every model.
             level = total_weight * self.has_intercept
-            self._constant_curvature = Curvature(total_weight * values, axes, self.mean_row, level)
+            self._constant_curvature = Curvature(total_weight * eigenvalues, axes, self.mean_row, level)
         self._rotated: RotatedRows | None = None
         if AUTO_PARAMETERS < features <= _MOST_ROTATED / task.training_rows:
             rows = task._observations(keeps_sparse=True)
@@ -59,16 +59,19 @@ class Geometry:
                 self._rotated = RotatedRows(rows.x, self.mean_row, self.scales, axes)
 
     def expand(self, model: Vec) -> tuple[Vec, Curvature, Mat]:
-        """Return the gradient (d,) of the misfit at ``model``, and its Hessian's factors of features and of scores."""
+        """Return the gradient (d,) of the misfit at ``model``, and the two Kronecker factors of its Hessian.
+
+        The misfit is the negative log-likelihood. The first factor belongs to the features, the second to the scores.
+        """
         if self._rotated:
             gradient, weights, scores = self._task._expand_by_rows(model)
             return gradient, self._rotated.weigh(weights), scores
         gradient, moments, scores = self._task.expansion(model)
         if self._constant_curvature:
             return gradient, self._constant_curvature, scores
-        centred, mean_row = centre_moments(moments, self.has_intercept)
+        products, mean_row = centre_moments(moments, self.has_intercept)
         level = moments[-1, -1] * self.has_intercept
-        return gradient, Curvature(*decompose(centred, self.scales), mean_row, level), scores
+        return gradient, Curvature(*decompose(products, self.scales), mean_row, level), scores
 
     def get_slopes(self, models: Mat) -> Block:
         """Return the slopes (..., p, c) of ``models`` (..., d)."""
@@ -76,20 +79,24 @@ class Geometry:
         return models[..., : features * scores].reshape(*models.shape[:-1], features, scores)
 
     def compute_levels(self, models: Mat) -> Mat:
-        """Return the levels (..., c) of ``models`` (..., d); zeros without intercepts."""
+        """Return the levels (..., c) of ``models`` (..., d), which are zero without intercepts."""
         intercepts = models[..., -self.shape[1] :] * self.has_intercept
         levels: Mat = intercepts + self.mean_row @ self.get_slopes(models)
         return levels
 
     def join(self, slopes: Block, level: Vec) -> Mat:
         """Return the models (..., d) with these ``slopes`` (..., p, c) and this ``level`` (c,)."""
-        flat = slopes.reshape(*slopes.shape[:-2], -1)
-        return np.concatenate((flat, level - self.mean_row @ slopes), axis=-1) if self.has_intercept else flat
+        flat_slopes = slopes.reshape(*slopes.shape[:-2], -1)
+        return (
+            np.concatenate((flat_slopes, level - self.mean_row @ slopes), axis=-1)
+            if self.has_intercept
+            else flat_slopes
+        )
 
     def measure_slopes(self, slopes: Block) -> Vec:
         """Estimate the variance (...,) that ``slopes`` (..., p, c) give the scores of new rows."""
-        whitened = self.whiten(slopes)
-        variances: Vec = np.vecdot(whitened, whitened)
+        whitened_slopes = self.whiten(slopes)
+        variances: Vec = np.vecdot(whitened_slopes, whitened_slopes)
         return variances
 
     def measure(self, move: Vec) -> float:
@@ -97,34 +104,37 @@ class Geometry:
         return float(self.measure_slopes(self.get_slopes(move)) + np.square(self.compute_levels(move)).sum())
 
     def whiten(self, slopes: Block) -> Mat:
-        """Return vectors (..., p c) whose inner products are the covariances of scores by ``slopes`` (..., p, c)."""
-        whitened: Block = self._new_deviations * (self._to_axes @ slopes)
-        return whitened.reshape(*slopes.shape[:-2], -1)
+        """Map ``slopes`` (..., p, c) to vectors (..., p c) whose inner products are the covariances of their scores."""
+        whitened_slopes: Block = self._new_deviations * (self._to_axes @ slopes)
+        return whitened_slopes.reshape(*slopes.shape[:-2], -1)
 
     def compute_cosines(self, slopes: Block) -> Mat:
-        """Return the correlations (k, k) of the scores that ``slopes`` (k, p, c) give new rows; 0 for zero slopes."""
+        """Return the correlations (k, k) of the scores of ``slopes`` (k, p, c) on new rows, or 0 for zero slopes."""
         scores = self.whiten(slopes)
         lengths = np.sqrt(np.vecdot(scores, scores))[:, None]
         directions = scores / np.where(lengths > 0, lengths, 1)
         cosines: Mat = directions @ directions.T
         return cosines
 
-    def shorten(self, slopes: Block, largest: float) -> tuple[Block, Vec]:
-        """Return ``slopes`` (k, p, c) whose scores have at most the ``largest`` variance, and the factors (k,)."""
-        factors = np.sqrt(largest / np.maximum(self.measure_slopes(slopes), largest))
+    def shorten(self, slopes: Block, max_variance: float) -> tuple[Block, Vec]:
+        """Scale down ``slopes`` (k, p, c) until their scores have at most ``max_variance``.
+
+        Return the scaled slopes and the factors (k,).
+        """
+        factors = np.sqrt(max_variance / np.maximum(self.measure_slopes(slopes), max_variance))
         return factors[:, None, None] * slopes, factors
 
-    def find_centre(self, slopes: Block, largest: float) -> Mat:
-        """Return the mean (p, c) of the majority of ``slopes`` (k, p, c) that agree best; of two, the shorter.
+    def find_centre(self, slopes: Block, max_variance: float) -> Mat:
+        """Return the mean (p, c) of the majority of ``slopes`` (k, p, c) that agree best, or the shorter of only two.
 
-        Each is first shortened to the ``largest`` variance. A median would not do: a minority shifts each of its
-        coordinates a little, and in many dimensions that adds up. Distances are taken from half the median, which
-        favours the more modest claims.
+        The slopes are first scaled down to ``max_variance``. A median would not do: a minority shifts each of its
+        coordinates a little, and in many dimensions these shifts add up. Distances are measured from half the median,
+        which favours shorter slopes.
         """
-        shortened, _ = self.shorten(slopes, largest)
-        rotated = self._to_axes @ shortened
-        differences = (rotated - np.median(rotated, axis=0) / 2) * (1 - _CHECKED_DISCOUNT * self._checked)
+        clipped_slopes, _ = self.shorten(slopes, max_variance)
+        coordinates = self._to_axes @ clipped_slopes
+        differences = (coordinates - np.median(coordinates, axis=0) / 2) * (1 - _CHECKED_DISCOUNT * self._checked)
         order = np.square(differences).sum(axis=(1, 2)).argsort(kind="stable")
         majority = len(slopes) // 2 + 1 if len(slopes) > 2 else 1
-        centre: Mat = shortened[order[:majority]].mean(axis=0)
+        centre: Mat = clipped_slopes[order[:majority]].mean(axis=0)
         return centre

@@ -1,13 +1,15 @@
-"""The last step of a run that has only the last models of the neighbours, which all have seen the rank's rows.
+"""The last step of a run that has only the neighbours' last models, all of which have learnt from the rank's rows.
 
 Theory of operation
 -------------------
 1. The neighbours' slopes are reduced to one robust centre.
-2. They have learnt from this rank, so the centre fits its rows better than it would fit new ones. A step *away* from
-   the rows takes that echo out, as a step of Newton's method takes an observation out of a fit.
+2. The neighbours have learnt from this rank, so the centre fits its rows better than it would fit new ones. A step
+   *away* from the rows removes this *echo* of the rank's own data, as a step of Newton's method takes an observation
+   out of a fit.
 3. The centre is the mean of a prior whose width the rows choose. The posterior mean and the best local model are
    averaged by their evidence. The level is then weighed against the neighbours' median level in the same way.
-4. The move from the local model is cut at a length that depends only on the rank's rows and on the number of models.
+4. The move from the local model is clipped to a length that depends only on the rank's rows and on the number of
+   models.
 
 An attacker who knows the rows can forge evidence, and rows cannot check what they do not span. So the guarantee rests
 on the last point alone, and holds for all messages, any screen and any number of attackers.
@@ -29,45 +31,49 @@ __all__ = ["personalise"]
 _UNRELATED = 0.3
 """The prior probability that the neighbours' slopes say nothing about this task."""
 _SPARSE_GAIN = 0.7
-"""About what a ridge gains in log evidence by choosing its strength, which ``LocalFit.log_gain`` has subtracted."""
+"""The approximate log evidence that a ridge gains by choosing its strength. ``LocalFit.log_gain`` has subtracted it."""
 _LONGEST = 2.0
-"""The largest variance of a neighbour's scores, in variances of the rank's targets."""
+"""The largest variance of a neighbour's scores, as a multiple of the variance of the rank's targets."""
 _FACTORS = np.array([0.7, 1.0, 1.4])
 _FACTOR_PRIOR = np.array([0.25, 0.6, 0.15])
-"""A task's slopes may be a multiple of the centre, which a penalty or too few rounds have also shrunk."""
+"""The prior of ``_FACTORS``, the multiples of the centre that are tried.
+
+A penalty or too few rounds may have shrunk it.
+"""
 _TYPICAL_DEVIATION = 0.06
 _RELATIVE_DEVIATION = 0.2
 """A related task typically deviates from the centre by these shares of the variances of noise and centre together."""
 
 
-def _compute_stake(models: int, leverage: float) -> float:
-    """Return the largest squared move that so many models justify, in estimated squared errors of learning alone.
+def _compute_stake(model_count: int, leverage: float) -> float:
+    """Return the largest squared move that ``model_count`` models justify, relative to the local model's error.
 
-    Of two neighbours one attacker is half, so the stake is 6 %. It is 100 % with six neighbours, and at most 200 %.
-    From a ``leverage`` of 1 on, a common model can fit all rows exactly, so that they no longer test it.
+    One attacker is half of two neighbours, so two justify only 6 % of that estimated squared error. It is 100 % with
+    six neighbours, and at most 200 %. From a ``leverage`` of 1 on, a common model can fit all rows exactly, so that
+    they no longer test it.
     """
-    return float(min((models / 6) ** 2.5, 2.0) / (1 + (2 * leverage) ** 3))
+    return float(min((model_count / 6) ** 2.5, 2.0) / (1 + (2 * leverage) ** 3))
 
 
 @np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
 def personalise(task: Likelihood, local: LocalFit, models: Mat, ranks: int) -> Vec:
-    """Return the rank's model (d,), given the finite ``models`` (k, d) of its neighbours among so many ``ranks``."""
-    own = examine_own_rows(task, local, len(models))
-    if own is None:
+    """Return the rank's final model (d,), from its neighbours' finite ``models`` (k, d) and the count of ``ranks``."""
+    own_rows = examine_own_rows(task, local, len(models))
+    if own_rows is None:
         return local.model
-    geometry = own.geometry
-    models = own.centre_classes(models)
-    centre = geometry.find_centre(geometry.get_slopes(models), _LONGEST * own.target_variance)
-    leverage = own.estimate_leverage(len(models), ranks)
-    centre = centre - own.estimate_echoes(centre[None], leverage)[0]
-    related = _fit_related(geometry, own.around_local, centre, own.alone.noise_var)
-    return own.conclude(related, _UNRELATED, models, _compute_stake(len(models), leverage), _SPARSE_GAIN)
+    geometry = own_rows.geometry
+    models = own_rows.centre_classes(models)
+    centre = geometry.find_centre(geometry.get_slopes(models), _LONGEST * own_rows.target_variance)
+    leverage = own_rows.estimate_leverage(len(models), ranks)
+    centre = centre - own_rows.estimate_echoes(centre[None], leverage)[0]
+    related_posterior = _fit_related(geometry, own_rows.around_local, centre, own_rows.alone.noise_var)
+    return own_rows.conclude(related_posterior, _UNRELATED, models, _compute_stake(len(models), leverage), _SPARSE_GAIN)
 
 
-def _fit_related(geometry: Geometry, around_local: Quadratic, centre: Mat, noise_var: float) -> Posterior:
+def _fit_related(geometry: Geometry, expansion: Quadratic, centre: Mat, noise_var: float) -> Posterior:
     """Return the posterior of a task whose slopes lie near the ``centre`` (p, c)."""
     means = _FACTORS[:, None, None] * centre
     signal_ratios = np.fmin(geometry.measure_slopes(means) / noise_var, RATIOS[-1])
     prior = RATIOS / (_TYPICAL_DEVIATION + _RELATIVE_DEVIATION * signal_ratios[:, None] + RATIOS) ** 1.5
     prior *= (_FACTOR_PRIOR / prior.sum(axis=1))[:, None]
-    return around_local.average(means, prior)
+    return expansion.average(means, prior)

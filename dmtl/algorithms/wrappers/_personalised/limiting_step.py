@@ -1,8 +1,9 @@
 """The last step of ``laplacian:strength=auto``, whose rounds have already weighed cooperation against learning alone.
 
 The step keeps the model of the rounds, and limits its distance from the local one. But the rounds seek one centre for
-each neighbourhood, which lies between the clusters if there are several. So as far as the rows prefer a group of the
-neighbours' first models to all of them, the rank takes the result of ``nearest_step``, whose own limit is narrower.
+each neighbourhood, which lies between the clusters if there are several. So to the extent that the rows prefer a group
+of the neighbours' first models to all of them, the rank takes the result of ``nearest_step``, whose own limit is
+narrower.
 """
 
 from __future__ import annotations
@@ -17,27 +18,28 @@ from dmtl.core.types import Mat, Vec
 __all__ = ["limit_model"]
 
 _LARGEST_STAKE = 2.0
-"""The largest squared move, in estimated squared errors of learning alone. Few neighbours justify a part of it."""
+"""The largest squared move, relative to the local model's estimated squared error. Few neighbours justify only a part.
+"""
 
 
 def limit_model(
     task: Likelihood, local: LocalFit, model: Vec, first_models: Mat | None, last_models: Mat, ranks: int
 ) -> Vec:
-    """Return the rank's final model (d,), from that of the rounds and the neighbours' finite models (k, d).
+    """Return the rank's final model (d,), from the ``model`` of the rounds and the neighbours' finite models (k, d).
 
-    ``first_models`` is None if the neighbours have not started at their models of learning alone.
+    ``first_models`` is None if the neighbours have not started at their locally learnt models.
     """
     if local.examined is None:  # Both steps then examine the rows only once.
         local = local._replace(examined=[])
     neighbours = len(last_models)
-    own = examine_own_rows(task, local, neighbours)
-    if own is None:
+    own_rows = examine_own_rows(task, local, neighbours)
+    if own_rows is None:
         return local.model
-    allowance = _LARGEST_STAKE * neighbours / (neighbours + 1) * own.error
-    (move,) = own.centre_classes((model - local.model)[None])
-    limited = limit_move(local.model, local.model + move, allowance, own.geometry.measure)
+    max_squared_move = _LARGEST_STAKE * neighbours / (neighbours + 1) * own_rows.error
+    (move,) = own_rows.centre_classes((model - local.model)[None])
+    limited_model = limit_move(local.model, local.model + move, max_squared_move, own_rows.geometry.measure)
     if first_models is None:
-        return limited
-    share = personalise_by_groups.estimate_cluster_share(own, first_models, last_models, ranks)
-    by_groups = personalise_by_groups(task, local, first_models, last_models, ranks)
-    return limited + share * (by_groups - limited)
+        return limited_model
+    cluster_share = personalise_by_groups.estimate_cluster_share(own_rows, first_models, last_models, ranks)
+    group_model = personalise_by_groups(task, local, first_models, last_models, ranks)
+    return limited_model + cluster_share * (group_model - limited_model)

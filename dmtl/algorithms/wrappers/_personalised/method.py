@@ -22,7 +22,10 @@ from dmtl.core.types import Algorithm, Inbox, Mask, Mat, Mix, Task, Vec, View
 __all__ = ["Personalised", "State", "watch_last_steps"]
 
 _MOST_SHARED = 2**23
-"""The most pairs of features, over all tasks of a process, whose matrices are kept for the silent twin."""
+"""The most pairs of features, over all tasks of a process, whose matrices are cached for the silent twin.
+
+That is the same run with Byzantine ranks that send nothing.
+"""
 
 _Watch = Callable[[], AbstractContextManager[None]]
 _watch: ContextVar[_Watch] = ContextVar("watch", default=nullcontext)
@@ -30,7 +33,10 @@ _watch: ContextVar[_Watch] = ContextVar("watch", default=nullcontext)
 
 @contextmanager
 def watch_last_steps(watch: _Watch) -> Iterator[None]:
-    """Take each last step of this block inside ``watch()``, by which a runner shows progress; methods have no clock."""
+    """Within this context, run each last step inside ``watch()``.
+
+    A runner uses this to show progress, because methods have no clock.
+    """
     token = _watch.set(watch)
     try:
         yield
@@ -45,22 +51,23 @@ class State(NamedTuple):
     """(d,) The method's model, and at the end the personalised one."""
     inner: Any
     models: Mat
-    """(k, d)"""
+    """(k, d) The last model that has arrived from each neighbour."""
     is_heard: Mask
-    """(k,) Whether a model of that neighbour has ever arrived."""
+    """(k,) Whether a model of each neighbour has ever arrived."""
     sends_models: bool = False
     """Whether the messages of some round were models."""
     is_finished: bool = False
+    """Whether the run has ended, so that ``x`` is the final model."""
     first_models: Mat | None = None
-    """(k, d) The first model that has arrived of each neighbour, in a run whose ranks start alone."""
+    """(k, d) The first model that has arrived from each neighbour, if the ranks start at their local fits."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Personalised(Wrapped[State]):
-    """A method with a last step on the rank's own rows; see ``nearest_step`` and ``last_step``.
+    """A wrapper that ends a method with a last step on the rank's own rows; see ``nearest_step`` and ``last_step``.
 
-    The method never sees the personalised model. So from the same start its messages and states have the same bits as
-    without this wrapper, and a finished run can go on as if it had not ended.
+    The method never sees the personalised model. So from the same start its messages and states are bitwise equal to
+    those without this wrapper, and a finished run can go on as if it had not ended.
     """
 
     inner: Algorithm[Any]
@@ -69,15 +76,15 @@ class Personalised(Wrapped[State]):
     ranks: int
     local_fits: LocalFits = field(compare=False)
     starts_alone: bool = False
-    """Whether every rank starts at its model of learning alone."""
+    """Whether every rank starts at the model that it learns from its own rows alone."""
     has_twin: bool = False
-    """Whether a silent twin may take the last step on the same rows again."""
+    """Whether a twin run with silent Byzantine ranks may take the last step on the same rows again."""
     skips_last_step: bool = False
     """Whether the rank ends with the method's model."""
     reads_models: bool = True
     """Whether the messages stand for models. Otherwise the last step has only the method's own model."""
     group_step: GroupStep = personalise_by_groups
-    """The last step if the ranks start alone."""
+    """The last step that is taken if ``starts_alone`` is true."""
     keeps_model: bool = False
     """Whether the method has weighed its model against learning alone, so that the last step need only limit it."""
 
@@ -96,37 +103,37 @@ class Personalised(Wrapped[State]):
         return self.around(self.inner.init(x0, task, view), task, view)
 
     def around(self, inner: Any, task: Task, view: View) -> State:
-        """Return the state around one of the method, before any neighbour is heard."""
+        """Return this wrapper's state around the method's state ``inner``, before any message has arrived."""
         neighbours = len(view.sources)
         models = np.zeros((neighbours, task.dim), inner.x.dtype)
         first_models = models if self.starts_alone else None
         return State(inner.x, inner, models, np.zeros(neighbours, np.bool_), first_models=first_models)
 
     def meanwhile(self, state: State, task: Task, view: View) -> State:
-        """Let the method compute."""
+        """Let the method compute while its messages are in transit."""
         inner = self.inner.meanwhile(state.inner, task, view)
         return state if inner is state.inner else state._replace(inner=inner)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Note the models that have arrived, take the method's step, and after its last one personalise."""
-        received = self.inner._read_models(state.inner, inbox.messages, view) if self.reads_models else None
-        x, _, models, is_heard, sends_models, is_finished, first_models = state
-        if received is not None:
+        """Record the models that have arrived, and take the method's step. After its last step, personalise."""
+        received_models = self.inner._read_models(state.inner, inbox.messages, view) if self.reads_models else None
+        x, _, models, has_arrived, sends_models, is_finished, first_models = state
+        if received_models is not None:
             sends_models = True
-            valid = inbox.valid
-            # For a single node, lists tell faster than numpy that a round is as usual.
-            flags = valid.tolist() if type(valid) is np.ndarray else None
-            replaces_all = flags and all(flags) and received.dtype == models.dtype
-            models = received.copy() if replaces_all else np.where(valid[:, None], received, models)
-            if not flags or type(is_heard) is not np.ndarray or flags != is_heard.tolist():
+            is_valid = inbox.valid
+            # For a single node, lists are faster than numpy at detecting that all messages are valid.
+            valid_flags = is_valid.tolist() if type(is_valid) is np.ndarray else None
+            replaces_all = valid_flags and all(valid_flags) and received_models.dtype == models.dtype
+            models = received_models.copy() if replaces_all else np.where(is_valid[:, None], received_models, models)
+            if not valid_flags or type(has_arrived) is not np.ndarray or valid_flags != has_arrived.tolist():
                 if first_models is not None:
-                    first_models = np.where(is_heard[:, None], first_models, models)
-                is_heard = is_heard | valid
+                    first_models = np.where(has_arrived[:, None], first_models, models)
+                has_arrived = has_arrived | is_valid
         inner = self.inner.step(state.inner, inbox, mix, task, view)
         if inner is not state.inner:
             x = inner.x
             is_finished = False
-        state = State(x, inner, models, is_heard, sends_models, is_finished, first_models)
+        state = State(x, inner, models, has_arrived, sends_models, is_finished, first_models)
         return self._finish(state, task) if view.round + 1 >= self.rounds or self.inner.done(inner) else state
 
     def _finish(self, state: State, task: Task) -> State:
@@ -143,7 +150,7 @@ class Personalised(Wrapped[State]):
             return self._personalise(state, task)
 
     def _fit_alone(self, task: Task) -> LocalFit:
-        """Return the local fit, with room for what the twin would otherwise derive from it again."""
+        """Return the task's local fit. If a twin run may follow, attach a cache for the analysis of the rows."""
         (local,) = fit_once([task], self.local_fits)
         features = task.dim // max(task.intercepts, 1)
         if self.has_twin and local.examined is None and len(self.local_fits) * features**2 <= _MOST_SHARED:
@@ -152,15 +159,20 @@ class Personalised(Wrapped[State]):
         return local
 
     def _personalise(self, state: State, task: Likelihood) -> Vec:
+        """Return the rank's final model (d,), by the last step that suits the models which have arrived."""
         local = self._fit_alone(task)
-        first = None if state.first_models is None else state.first_models[state.is_heard].astype(np.float64)
-        last = state.models[state.is_heard].astype(np.float64)
+        first_models = None if state.first_models is None else state.first_models[state.is_heard].astype(np.float64)
+        last_models = state.models[state.is_heard].astype(np.float64)
         if self.keeps_model:
-            model = limit_model(task._train_on_all(), local, state.x.astype(np.float64), first, last, self.ranks)
+            model = limit_model(
+                task._train_on_all(), local, state.x.astype(np.float64), first_models, last_models, self.ranks
+            )
             return model.astype(state.x.dtype)
-        if state.sends_models and first is not None:
-            return self.group_step(task._train_on_all(), local, first, last, self.ranks).astype(state.x.dtype)
-        # Without models of others, that of the method takes their place. It gets the small stake of a ring.
+        if state.sends_models and first_models is not None:
+            return self.group_step(task._train_on_all(), local, first_models, last_models, self.ranks).astype(
+                state.x.dtype
+            )
+        # Without neighbours' models, two copies of the method's model stand in. They allow only a small move.
         models = state.models[state.is_heard] if state.sends_models else np.array([state.x, state.x])
         return personalise(task._train_on_all(), local, models.astype(np.float64), self.ranks).astype(state.x.dtype)
 
@@ -168,13 +180,13 @@ class Personalised(Wrapped[State]):
         return cast(Vec, state.inner.x)
 
     def predictors(self, state: State) -> tuple[Mat, Vec]:
-        """Return the personalised model, or before the end those of the method."""
+        """Return the personalised model or, before the end of the run, the method's predictors."""
         return (state.x[None], np.ones(1)) if state.is_finished else self.inner.predictors(state.inner)
 
     def evaluate(self, state: State, task: Task) -> Mapping[str, float]:
         """Return the method's metrics, and at the end the test metrics of both models.
 
-        Those on held-out rows stay the method's, because the personalised model has learnt from these rows.
+        The metrics on held-out rows stay the method's, because the personalised model has learnt from these rows.
         """
         metrics = dict(self.inner.evaluate(state.inner, task))
         if state.is_finished:

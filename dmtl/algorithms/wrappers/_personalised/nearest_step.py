@@ -1,22 +1,22 @@
-"""The last step of a run whose ranks start at their models of learning alone, as with 'anchored-median'.
+"""The last step of a run whose ranks start at their locally learnt models, as with 'anchored-median'.
 
 Theory of operation
 -------------------
-An honest neighbour's first model has not seen this rank's rows, so these rows can judge it without an echo.
+An honest neighbour's first model has not seen this rank's rows, so these rows can judge it without bias.
 
 1. A model that fits the rows about as well as the rank's own, and far better than those of most neighbours, is an
-   echo. Its sender is left out, whether that was its first model or its last. Both conditions are needed, because with
-   few rows the true slopes fit better than the shrunk local ones.
+   *echo* of the rank's own data. Its sender is left out, whether that was its first model or its last. Both conditions
+   are needed, because with few rows the true slopes fit better than the shrunk local ones.
 2. Each neighbour stands for a group: itself and those whose first models point in a similar direction. The rows
    compare the groups by the evidence for their mean, which gives each neighbour a weight.
 3. There are two centres. The group's first models show a cluster that the rounds may have blurred. The last models
    of all neighbours have also learnt from remoter ranks. They ignore the weights, which one honest round could earn.
 4. Each centre is the mean of a prior whose width the rows choose. The posterior means and the best local model are
    averaged by their evidence, and the level is weighed against that of the neighbours.
-5. The move from the local model is cut at less than the estimated error of that model.
+5. The move from the local model is clipped to less than the estimated error of that model.
 6. An attacker who knows the rows can pose as a similar task. So the rank repeats points 2 to 5 without the neighbour
-   that lies farthest in the direction of its move, and without its copies. It risks only half of the gain of
-   this cautious model on the way to the bolder one.
+   that lies farthest in the direction of its move, and without its copies. From this cautious model it moves towards
+   the bolder one, by at most half of the cautious model's squared distance from the local model.
 
 Several attackers can imitate independent tasks, and no rank can tell them from a true group of that size. So the
 guarantee rests on point 5 alone, and holds for all messages and any number of attackers.
@@ -54,200 +54,222 @@ _EXPECTED_ATTACKERS = 0.2
 _COPY = 0.2
 """A copy of a first model lies within this share of the usual squared distance between independent ones."""
 _RISKED = 0.5
-"""The share of the cautious model's gain that the rank risks on the suspects."""
+"""The largest squared move towards the suspects, as a share of the cautious model's squared move from the local one."""
 _CLIPPING_STEPS = 3
 
 
 class _Neighbours(NamedTuple):
-    """What a rank has heard, with slopes that are no longer than its targets allow."""
+    """The neighbours' models, with slopes that are scaled down to the variance of the rank's targets."""
 
     first_slopes: Block
-    """(k, p, c)"""
+    """(k, p, c) The slopes of the neighbours' first models."""
     last_slopes: Block
-    """(k, p, c)"""
+    """(k, p, c) The slopes of the neighbours' last models."""
     plausibilities: Vec
-    """(k,) The factors by which the first slopes were shortened."""
+    """(k,) The factors by which the first slopes were scaled down. They serve as prior weights of the neighbours."""
     last_models: Mat
-    """(k, d) Their median level is that of the neighbours."""
+    """(k, d) The last models at full length. Their median level counts as the level of the neighbours."""
     leverage: float
-    """That of the rank's rows in these models."""
+    """The leverage of the rank's rows on these models."""
 
 
 @dataclass(frozen=True)
 class GroupStep:
-    """The step described above. ``legacy._group_step`` overrides some parts of it for stored runs."""
+    """The last step that the module describes. ``legacy._group_step`` overrides parts of it for stored runs."""
 
     ties_level = True
     """Whether only a task with related slopes shares its level."""
 
     @np.errstate(all="ignore")  # The scores of a false model of counts may overflow, which then has no evidence.
     def __call__(self, task: Likelihood, local: LocalFit, first_models: Mat, last_models: Mat, ranks: int) -> Vec:
-        """Return the rank's model (d,), from its neighbours' finite first and last models (k, d) among ``ranks``."""
-        own = examine_own_rows(task, local, len(last_models))
-        if own is None:
+        """Return the rank's final model (d,), from its neighbours' finite first and last models (k, d).
+
+        ``ranks`` is the number of ranks in the run.
+        """
+        own_rows = examine_own_rows(task, local, len(last_models))
+        if own_rows is None:
             return local.model
-        geometry = own.geometry
-        neighbours, is_echo = self._examine_neighbours(own, first_models, last_models, ranks)
-        bold = self._learn_from(own, neighbours, ~is_echo)
+        geometry = own_rows.geometry
+        neighbours, is_echo = self._examine_neighbours(own_rows, first_models, last_models, ranks)
+        bold_model = self._learn_from(own_rows, neighbours, ~is_echo)
         if is_echo.mean() >= _EXPECTED_ATTACKERS:
-            return bold
-        cautious = self._learn_from(own, neighbours, ~is_echo & ~self._find_suspects(own, neighbours, bold, is_echo))
-        return limit_move(cautious, bold, _RISKED * geometry.measure(cautious - local.model), geometry.measure)
+            return bold_model
+        cautious_model = self._learn_from(
+            own_rows, neighbours, ~is_echo & ~self._find_suspects(own_rows, neighbours, bold_model, is_echo)
+        )
+        return limit_move(
+            cautious_model, bold_model, _RISKED * geometry.measure(cautious_model - local.model), geometry.measure
+        )
 
     @np.errstate(all="ignore")
-    def estimate_cluster_share(self, own: OwnRows, first_models: Mat, last_models: Mat, ranks: int) -> float:
+    def estimate_cluster_share(self, own_rows: OwnRows, first_models: Mat, last_models: Mat, ranks: int) -> float:
         """Return the probability that the task is like a group of its neighbours, and not like all of them.
 
         It is 1 if no neighbour can be judged, because the step by groups then keeps the local model.
         """
-        neighbours, is_echo = self._examine_neighbours(own, first_models, last_models, ranks)
+        neighbours, is_echo = self._examine_neighbours(own_rows, first_models, last_models, ranks)
         if is_echo.all():
             return 1.0
         slopes = neighbours.first_slopes[~is_echo]
         equal_weights = neighbours.plausibilities[~is_echo] / neighbours.plausibilities[~is_echo].sum()
-        group_weights, selection_cost = _weigh_groups(own, slopes, equal_weights)
-        centres = _average_with_clipping(own, np.array([slopes, slopes]), np.array([group_weights, equal_weights]))
+        group_weights, selection_cost = _weigh_groups(own_rows, slopes, equal_weights)
+        centres = _average_with_clipping(own_rows, np.array([slopes, slopes]), np.array([group_weights, equal_weights]))
         centres *= _FACTORS.mean()
-        log_evidence = own.around_local.compare(centres, _weigh_deviations(own, centres)) - [selection_cost, 0]
+        log_evidence = own_rows.around_local.compare(centres, _weigh_deviations(own_rows, centres)) - [
+            selection_cost,
+            0,
+        ]
         (shares,), _ = normalise((log_evidence + np.log(_CENTRE_PRIOR))[None])
         return float(np.nan_to_num(shares[0], nan=1.0))
 
     def _examine_neighbours(
-        self, own: OwnRows, first_models: Mat, last_models: Mat, ranks: int
+        self, own_rows: OwnRows, first_models: Mat, last_models: Mat, ranks: int
     ) -> tuple[_Neighbours, Mask]:
-        """Return the neighbours' shortened slopes, and which of the neighbours are echoes."""
-        geometry = own.geometry
-        last_models = own.centre_classes(last_models)
-        first_slopes = geometry.get_slopes(own.centre_classes(first_models))
+        """Return the neighbours' models with clipped slopes, and a mask (k,) of the neighbours that are echoes."""
+        geometry = own_rows.geometry
+        last_models = own_rows.centre_classes(last_models)
+        first_slopes = geometry.get_slopes(own_rows.centre_classes(first_models))
         last_slopes = geometry.get_slopes(last_models)
-        is_echo = self.find_echoes(own, first_slopes, last_slopes)
-        first_slopes, plausibilities = geometry.shorten(first_slopes, own.target_variance)
-        last_slopes, _ = geometry.shorten(last_slopes, own.target_variance)
-        leverage = own.estimate_leverage(len(last_models), ranks)
+        is_echo = self.find_echoes(own_rows, first_slopes, last_slopes)
+        first_slopes, plausibilities = geometry.shorten(first_slopes, own_rows.target_variance)
+        last_slopes, _ = geometry.shorten(last_slopes, own_rows.target_variance)
+        leverage = own_rows.estimate_leverage(len(last_models), ranks)
         return _Neighbours(first_slopes, last_slopes, plausibilities, last_models, leverage), is_echo
 
-    def find_echoes(self, own: OwnRows, first_slopes: Block, last_slopes: Block) -> Mask:
-        """Mark the neighbours whose first or last slopes (k, p, c) fit the rank's rows too well."""
-        misfits = np.array([compute_misfits(own, first_slopes), compute_misfits(own, last_slopes)])
+    def find_echoes(self, own_rows: OwnRows, first_slopes: Block, last_slopes: Block) -> Mask:
+        """Return a mask (k,) of the neighbours whose first or last slopes (k, p, c) fit the rank's rows too well."""
+        misfits = np.array([compute_misfits(own_rows, first_slopes), compute_misfits(own_rows, last_slopes)])
         # The upper median is that of an honest neighbour even if half of them are echoes.
         usual_misfits = np.sort(misfits)[:, [len(first_slopes) // 2]]
-        is_echo = misfits <= np.fmin(compute_echo_limit(own), _ECHO_SHARE * usual_misfits)
+        is_echo = misfits <= np.fmin(compute_echo_limit(own_rows), _ECHO_SHARE * usual_misfits)
         has_echoed: Mask = is_echo[0] | is_echo[1]
         return has_echoed
 
-    def _learn_from(self, own: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
-        """Return the model (d,) that follows from the slopes of some neighbours."""
+    def _learn_from(self, own_rows: OwnRows, neighbours: _Neighbours, is_used: Mask) -> Vec:
+        """Return the model (d,) that follows from the slopes of the neighbours in the mask ``is_used`` (k,)."""
         if not is_used.any():
-            return own.local.model
+            return own_rows.local.model
         first_slopes = neighbours.first_slopes[is_used]
         equal_weights = neighbours.plausibilities[is_used] / neighbours.plausibilities[is_used].sum()
-        group_weights, selection_cost = _weigh_groups(own, first_slopes, equal_weights)
+        group_weights, selection_cost = _weigh_groups(own_rows, first_slopes, equal_weights)
         weights, prior = self.weigh_centres(group_weights, equal_weights, selection_cost)
         slopes = np.array([first_slopes, *[neighbours.last_slopes[is_used]] * (len(prior) - 1)])
-        centres = _average_with_clipping(own, slopes, weights)
-        centres[1:] -= own.estimate_echoes(centres[1:], neighbours.leverage)
-        related = _fit_related(own, centres, prior)
-        if not own.task.has_noise:
-            related = _sharpen(own, related)
+        centres = _average_with_clipping(own_rows, slopes, weights)
+        centres[1:] -= own_rows.estimate_echoes(centres[1:], neighbours.leverage)
+        related_posterior = _fit_related(own_rows, centres, prior)
+        if not own_rows.task.has_noise:
+            related_posterior = _sharpen(own_rows, related_posterior)
         # Averaging k models that are as good as the local one would remove the share k / (k + 1) of its error.
-        used = len(first_slopes)
-        return own.conclude(
-            related, unrelated=0.5, models=neighbours.last_models, stake=used / (used + 1), ties_level=self.ties_level
+        used_count = len(first_slopes)
+        return own_rows.conclude(
+            related_posterior,
+            unrelated=0.5,
+            models=neighbours.last_models,
+            stake=used_count / (used_count + 1),
+            ties_level=self.ties_level,
         )
 
     def weigh_centres(self, group_weights: Vec, equal_weights: Vec, selection_cost: float) -> tuple[Mat, Vec]:
-        """Return the neighbours' weights (a, k) in each centre, and its prior (a,). Only centre 0 has first models."""
+        """Return the neighbours' weights (a, k) in each of the a centres, and the centres' prior (a,).
+
+        Centre 0 averages the first models, and all other centres average the last models.
+        """
         return np.array([group_weights, equal_weights]), _CENTRE_PRIOR * np.exp([-selection_cost, 0])
 
-    def estimate_spread(self, own: OwnRows, slopes: Vec, distances: Vec) -> float:
-        """Return the usual squared distance of independent models from whitened ``slopes``, given those observed.
+    def estimate_spread(self, own_rows: OwnRows, slopes: Vec, distances: Vec) -> float:
+        """Return the usual squared distance of independent models from the whitened ``slopes``.
 
-        It is about the rank's uncertainty. It is less if the models are much shrunk, or stem from larger sites.
+        ``distances`` (k,) are the observed squared distances. The result is about the rank's posterior uncertainty. It
+        is less if the models are much shrunk, or stem from larger sites.
         """
-        return min(own.alone.uncertainty, float(slopes @ slopes), float(compute_median(distances)))
+        return min(own_rows.alone.uncertainty, float(slopes @ slopes), float(compute_median(distances)))
 
-    def _find_suspects(self, own: OwnRows, neighbours: _Neighbours, model: Vec, is_echo: Mask) -> Mask:
-        """Mark the neighbour that pulls hardest towards ``model`` and is no echo, and those that have copied it."""
-        geometry = own.geometry
-        direction = geometry.whiten(geometry.get_slopes(model - own.local.model))
-        first = geometry.whiten(neighbours.first_slopes)
-        pulls = np.maximum(first @ direction, geometry.whiten(neighbours.last_slopes) @ direction)
-        boldest = np.where(is_echo, -np.inf, pulls).argmax()
-        distances = np.square(first - first[boldest]).sum(axis=1)
-        is_suspect: Mask = distances <= _COPY * self.estimate_spread(own, first[boldest], distances)
+    def _find_suspects(self, own_rows: OwnRows, neighbours: _Neighbours, model: Vec, is_echo: Mask) -> Mask:
+        """Return a mask (k,) of the non-echo neighbour with the most influence towards ``model``, and of its copies."""
+        geometry = own_rows.geometry
+        direction = geometry.whiten(geometry.get_slopes(model - own_rows.local.model))
+        whitened_slopes = geometry.whiten(neighbours.first_slopes)
+        influence = np.maximum(whitened_slopes @ direction, geometry.whiten(neighbours.last_slopes) @ direction)
+        main_suspect = np.where(is_echo, -np.inf, influence).argmax()
+        distances = np.square(whitened_slopes - whitened_slopes[main_suspect]).sum(axis=1)
+        is_suspect: Mask = distances <= _COPY * self.estimate_spread(own_rows, whitened_slopes[main_suspect], distances)
         return is_suspect
 
 
 personalise_by_groups = GroupStep()
 
 
-def compute_misfits(own: OwnRows, slopes: Block) -> Vec:
-    """Return the misfits (k,) of the rank's rows under ``slopes`` (k, p, c), at the level of the local model."""
-    return np.array([own.task.misfit(model) for model in own.add_level(slopes)])
+def compute_misfits(own_rows: OwnRows, slopes: Block) -> Vec:
+    """Return the negative log-likelihoods (k,) of the rank's rows under ``slopes`` (k, p, c) and the local level."""
+    return np.array([own_rows.task.misfit(model) for model in own_rows.add_level(slopes)])
 
 
-def compute_echo_limit(own: OwnRows) -> float:
+def compute_echo_limit(own_rows: OwnRows) -> float:
     """Return the misfit up to which a model fits the rank's rows about as well as the local one."""
-    task = own.task
-    training_misfit = task.misfit(own.local.model)
+    task = own_rows.task
+    training_misfit = task.misfit(own_rows.local.model)
     total_weight = task.training_rows * task._mean_weight()
-    # The evidence of classes and counts is the probability of predicting each row from the earlier ones.
-    new_misfit = own.error * total_weight / 2 if task.has_noise else -own.alone.log_evidence
+    # For classes and counts, the evidence is the probability of predicting each row from the earlier ones.
+    new_misfit = own_rows.error * total_weight / 2 if task.has_noise else -own_rows.alone.log_evidence
     return training_misfit + _ECHO_MARGIN * (new_misfit - training_misfit)
 
 
-def _weigh_groups(own: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
+def _weigh_groups(own_rows: OwnRows, slopes: Block, prior: Vec) -> tuple[Vec, float]:
     """Return the weights (k,) of the neighbours' ``slopes`` (k, p, c), and the log evidence that this choice costs."""
-    memberships = np.maximum(own.geometry.compute_cosines(slopes), 0) ** 2
+    memberships = np.maximum(own_rows.geometry.compute_cosines(slopes), 0) ** 2
     np.fill_diagonal(memberships, 1)
     memberships *= prior
     memberships /= memberships.sum(axis=1, keepdims=True)
     means = _FACTORS.mean() * (memberships @ slopes.reshape(len(slopes), -1)).reshape(slopes.shape)
-    log_factors = own.around_local.compare(means, _weigh_deviations(own, means)) - own.alone.log_evidence
+    log_factors = own_rows.around_local.compare(means, _weigh_deviations(own_rows, means)) - own_rows.alone.log_evidence
     # Groups whose Bayes factor is far above k^2 count equally, so that forged evidence cannot displace honest groups.
     log_scores = -np.logaddexp(0, 2 * np.log(len(slopes)) - log_factors)
     (shares,), (log_total,) = normalise((np.log(prior) + log_scores)[None])
-    divergence = shares @ log_scores - log_total  # That of the shares from the prior.
+    divergence = shares @ log_scores - log_total  # The Kullback-Leibler divergence of the shares from the prior.
     return shares @ memberships, float(divergence)
 
 
-def _average_with_clipping(own: OwnRows, slopes: Block, weights: Mat) -> Block:
-    """Return means (a, p, c) of ``slopes`` (a, k, p, c) by ``weights`` (a, k); none pulls harder than the median."""
-    whitened = own.geometry.whiten(slopes)
+def _average_with_clipping(own_rows: OwnRows, slopes: Block, weights: Mat) -> Block:
+    """Return the means (a, p, c) of ``slopes`` (a, k, p, c) with ``weights`` (a, k), by iterated clipping.
+
+    Each deviation from the mean is clipped to the weighted median of their lengths.
+    """
+    whitened_slopes = own_rows.geometry.whiten(slopes)
     sets = np.arange(len(slopes))[:, None]
     shares = weights
     for _ in range(_CLIPPING_STEPS):
-        differences = whitened - shares[:, None] @ whitened
+        differences = whitened_slopes - shares[:, None] @ whitened_slopes
         distances = np.sqrt(np.vecdot(differences, differences))
         order = distances.argsort(kind="stable")
         # Rounding must not decide on which side of one half an even number of equal weights falls.
-        middle = (weights[sets, order].cumsum(axis=1) >= 0.5 - 1e-9).argmax(axis=1, keepdims=True)
-        radii = distances[sets, order[sets, middle]]
+        median_positions = (weights[sets, order].cumsum(axis=1) >= 0.5 - 1e-9).argmax(axis=1, keepdims=True)
+        radii = distances[sets, order[sets, median_positions]]
         shares = np.where(distances > radii, weights * radii / distances, weights)
         shares /= shares.sum(axis=1, keepdims=True)
     centres: Block = np.einsum("ak,akpc->apc", shares, slopes)
     return centres
 
 
-def _fit_related(own: OwnRows, centres: Block, prior: Vec) -> Posterior:
+def _fit_related(own_rows: OwnRows, centres: Block, prior: Vec) -> Posterior:
     """Return the posterior of a task whose slopes lie near one of the ``centres`` (a, p, c)."""
     means = np.concatenate([factor * centres for factor in _FACTORS])
     mean_prior = np.concatenate([prior / len(_FACTORS)] * len(_FACTORS))
-    return own.around_local.average(means, mean_prior[:, None] * _weigh_deviations(own, means))
+    return own_rows.around_local.average(means, mean_prior[:, None] * _weigh_deviations(own_rows, means))
 
 
-def _sharpen(own: OwnRows, related: Posterior) -> Posterior:
-    """Add what the local model has beyond the mode of a ridge, as far as the neighbours leave the task uncertain.
+def _sharpen(own_rows: OwnRows, posterior: Posterior) -> Posterior:
+    """Add a share of the difference between the local model and a ridge's mode to the model of the ``posterior``.
 
-    Where classes are nearly separable, the mode of a posterior is much vaguer than the best model.
+    The share is the part of the task's uncertainty that the neighbours leave. If classes are nearly separable, the mode
+    of a posterior is much less confident than the best model.
     """
-    remaining_share = np.fmin(related.uncertainty / own.alone.uncertainty, 1.0)
-    return related._replace(model=related.model + remaining_share * (own.local.model - own.alone.model))
+    remaining_share = np.fmin(posterior.uncertainty / own_rows.alone.uncertainty, 1.0)
+    return posterior._replace(model=posterior.model + remaining_share * (own_rows.local.model - own_rows.alone.model))
 
 
-def _weigh_deviations(own: OwnRows, means: Block) -> Mat:
+def _weigh_deviations(own_rows: OwnRows, means: Block) -> Mat:
     """Return the prior probabilities (a, r) of the ``RATIOS`` by which a task deviates from each of the ``means``."""
-    signal_ratios = np.fmin(own.geometry.measure_slopes(means) / own.alone.noise_var, RATIOS[-1])
+    signal_ratios = np.fmin(own_rows.geometry.measure_slopes(means) / own_rows.alone.noise_var, RATIOS[-1])
     weights = RATIOS / (_DEVIATION * (1 + signal_ratios[:, None]) + RATIOS) ** 2
     probabilities: Mat = weights / weights.sum(axis=1, keepdims=True)
     return probabilities

@@ -1,4 +1,4 @@
-"""What a rank knows without any message, and the parts of a last step that follow from it."""
+"""The analysis of a rank's own rows, which needs no message, and the parts of a last step that build on it."""
 
 from __future__ import annotations
 
@@ -19,12 +19,13 @@ from dmtl.core.types import Block, Mat, Vec
 __all__ = ["OwnRows", "compute_median", "examine_own_rows"]
 
 _ECHO = 0.25
+"""The echo of a rank's rows in its neighbours' models, as a multiple of a ridge fit to the residuals."""
 _ECHO_GROWTH = 6.0
-"""The step against the echo, in fits to the residuals, and how it grows with the squared leverage of the rows."""
+"""The factor of the rows' squared leverage that is added to ``_ECHO``, except in classification."""
 
 
 class OwnRows:
-    """A task with its model of learning alone, and with the evidence and the estimated error of that model."""
+    """A task with the model that it learns alone, and with the evidence and the estimated error of that model."""
 
     def __init__(self, task: Likelihood, local: LocalFit) -> None:
         self.task = task
@@ -43,10 +44,11 @@ class OwnRows:
 
     @property
     def _lacks_residuals(self) -> bool:
-        """Whether the targets are numbers, and too few to show their noise."""
+        """Whether the task is a regression with too few rows to estimate its noise."""
         return self.task.has_noise and self.task.training_rows <= 2
 
     def _estimate_error(self) -> float:
+        """Estimate the squared error of the local model on a new row, on the scale of the scores."""
         task = self.task
         if self._lacks_residuals:
             return 2 * task.misfit(np.zeros(task.dim)) / (task.training_rows * task._mean_weight())
@@ -55,20 +57,20 @@ class OwnRows:
         return self.alone.noise_var / row_precision + self.alone.uncertainty
 
     def centre_classes(self, models: Mat) -> Mat:
-        """Return ``models`` (k, d) without what they add to the scores of all classes, which changes no prediction."""
+        """Return ``models`` (k, d) with the mean over classes subtracted, which changes no prediction."""
         classes = self.geometry.shape[1]
         if classes == 1:
             return models
-        by_class = models.reshape(len(models), -1, classes)
-        centred: Mat = (by_class - by_class.mean(axis=2, keepdims=True)).reshape(models.shape)
-        return centred
+        class_parameters = models.reshape(len(models), -1, classes)
+        centred_models: Mat = (class_parameters - class_parameters.mean(axis=2, keepdims=True)).reshape(models.shape)
+        return centred_models
 
     def add_level(self, slopes: Block) -> Mat:
         """Return the models (..., d) with these ``slopes`` (..., p, c) and the level of the local model."""
         return self.geometry.join(slopes, self._local_level)
 
     def estimate_leverage(self, neighbours: int, ranks: int) -> float:
-        """Return the share of its own prediction that a row decides in a fit to the ranks within two hops."""
+        """Return the leverage of a row on its own prediction, in a fit to the rows of all ranks within two hops."""
         return self.geometry.shape[0] / (self.task.training_rows * min(ranks, 1 + neighbours**2))
 
     def estimate_echoes(self, centres: Block, leverage: float) -> Block:
@@ -91,50 +93,56 @@ class OwnRows:
 
     def conclude(
         self,
-        related: Posterior,
+        related_posterior: Posterior,
         unrelated: float,
         models: Mat,
         stake: float,
         sparse_gain: float = 0.0,
         ties_level: bool = False,
     ) -> Vec:
-        """Average the local model and that of a ``related`` task by their evidence, and limit the move.
+        """Average the local model and that of the ``related_posterior`` by their evidence, and limit the move.
 
-        ``unrelated`` is the prior probability of learning alone, and ``models`` (k, d) give the neighbours' level. The
-        squared move is at most the ``stake`` times ``error``. ``sparse_gain`` is added to ``LocalFit.log_gain``.
-        With ``ties_level``, a task of numbers shares its level only as far as its slopes are related.
+        The result is the final model (d,). ``unrelated_prior`` is the prior probability that the task is unrelated to
+        its neighbours, and ``models`` (k, d) give the neighbours' level. The squared move from the local model is at
+        most ``squared_radius`` times ``error``. ``sparse_gain`` is added to ``LocalFit.log_gain``. With ``ties_level``,
+        a regression task shares its level only to the extent that its slopes are related.
         """
         task = self.task
         geometry = self.geometry
         local_model = self.local.model
         alone_evidence = self.alone.log_evidence + max(self.local.log_gain + sparse_gain, 0.0)
         log_prior = np.log([[unrelated, 1 - unrelated]])
-        (shares,), _ = normalise(log_prior + np.array([alone_evidence, related.log_evidence]))
-        model = local_model + shares[1] * (related.model - local_model)
+        (shares,), _ = normalise(log_prior + np.array([alone_evidence, related_posterior.log_evidence]))
+        model = local_model + shares[1] * (related_posterior.model - local_model)
         if task.intercepts:
             offset = compute_median(geometry.compute_levels(models)) - geometry.compute_levels(model)
-            noise_var = self.error if self._lacks_residuals else shares @ [self.alone.noise_var, related.noise_var]
-            around_model = self.around_local if task.has_noise else Quadratic(task, geometry, model)
+            noise_var = (
+                self.error if self._lacks_residuals else shares @ [self.alone.noise_var, related_posterior.noise_var]
+            )
+            expansion = self.around_local if task.has_noise else Quadratic(task, geometry, model)
             # Rows of classes and counts have other levels under other slopes, so only a related task shares its level.
-            sharing = 1.0 if task.has_noise and not ties_level else shares[1]
-            model[-task.intercepts :] += sharing * around_model.share_level(offset, noise_var)
-        limited = limit_move(local_model, model, stake * self.error, geometry.measure)
-        return limited if np.isfinite(limited).all() else local_model
+            level_share = 1.0 if task.has_noise and not ties_level else shares[1]
+            model[-task.intercepts :] += level_share * expansion.share_level(offset, noise_var)
+        limited_model = limit_move(local_model, model, stake * self.error, geometry.measure)
+        return limited_model if np.isfinite(limited_model).all() else local_model
 
 
 def compute_median(values: Mat) -> Vec:
-    """Return the median of ``values`` (k, ...); for so few numbers, ``np.median`` takes several times as long."""
-    ascending = np.sort(values, axis=0)
-    median: Vec = (ascending[(len(values) - 1) // 2] + ascending[len(values) // 2]) / 2
+    """Return the median of ``values`` (k, ...) along axis 0. For small k, ``np.median`` takes several times as long."""
+    sorted_values = np.sort(values, axis=0)
+    median: Vec = (sorted_values[(len(values) - 1) // 2] + sorted_values[len(values) // 2]) / 2
     return median
 
 
 def examine_own_rows(task: Likelihood, local: LocalFit, neighbours: int) -> OwnRows | None:
-    """Return what the rank knows, or None if it keeps its local model for lack of neighbours, slopes or any error."""
+    """Return the analysis of the rank's own rows, or None if the rank should keep its local model.
+
+    It keeps that model if it has no neighbours, if the model has no slopes, or if its estimated error is zero.
+    """
     if not neighbours or task.dim == task.intercepts:
         return None
-    examined = [] if local.examined is None else local.examined
-    if not examined:
-        examined.append(OwnRows(task, local))
-    own: OwnRows = examined[0]
-    return own if own.error > 0 else None
+    cache = [] if local.examined is None else local.examined
+    if not cache:
+        cache.append(OwnRows(task, local))
+    own_rows: OwnRows = cache[0]
+    return own_rows if own_rows.error > 0 else None

@@ -1,7 +1,8 @@
 """Posterior means and evidence for normal priors on a task's slopes and on its level.
 
-The likelihood enters by its quadratic expansion, in the eigenbasis of the Hessian. That is exact for numbers,
-whose noise is integrated out, and Laplace's approximation for classes and counts. Variances are in units of the noise.
+The likelihood enters by its quadratic expansion, in the eigenbasis of the Hessian. That is exact for least squares,
+whose noise variance is integrated out, and Laplace's approximation for classes and counts. Variances are in units of
+the noise.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from dmtl.core.types import Block, Mat, Vec
 __all__ = ["RATIOS", "Posterior", "Quadratic"]
 
 RATIOS = np.geomspace(1e-2, 1e8, 16)
-"""The variances that a task's deviation from the mean of its prior may add to a score."""
+"""The grid of variances, relative to the noise, that a task's deviation from its prior mean may add to a score."""
 _RATIOS_WITHOUT_NOISE = 8
 """Classes and counts try only the first ratios, because the others stand for scores in the hundreds."""
 _LEVEL_VARIANCES = np.array([0.04, 0.13, 0.4, 1.3, 4.0, 100.0])
 _LEVEL_PRIOR = np.array([0.125, 0.175, 0.125, 0.05, 0.025, 0.5])
-"""With even odds a task's level is its own, for which the last variance stands."""
+"""The prior of ``_LEVEL_VARIANCES``. The last variance, with probability 1/2, stands for an unrelated level."""
 _NEWTON_STEPS = 5
 _HALVINGS = 3
 _SETTLED = 0.3
@@ -35,26 +36,26 @@ _MOST_COMPARED = 2**12
 
 
 class Posterior(NamedTuple):
-    """The average over several priors of the slopes."""
+    """The posterior of a task's model, averaged over several priors of the slopes."""
 
     model: Vec
-    """(d,)"""
+    """(d,) The posterior mean."""
     log_evidence: float
     noise_var: float
-    """That of a row of mean weight; 1 for classes and counts."""
+    """The noise variance of a row of mean weight. It is 1 for classes and counts."""
     uncertainty: float
     """The posterior variance of a new row's scores."""
 
 
 class _PosteriorGrid(NamedTuple):
-    """The posterior under each prior, for a means and r ratios."""
+    """The posterior under each prior, on a grid of ``a`` prior means and ``r`` variance ratios."""
 
     moves: Block
-    """(a, r, p c) From the model of the expansion to the posterior mean, in the eigenbasis."""
+    """(a, r, p c) The moves from the expansion point to the posterior means, in the eigenbasis."""
     log_weights: Mat
     """(a, r) The log evidence plus the logarithm of the prior probability."""
     noise_vars: Mat
-    """(a, r)"""
+    """(a, r) The estimated noise variances."""
 
 
 class Quadratic:
@@ -85,26 +86,26 @@ class Quadratic:
 
     def _rotate(self, slopes: Block) -> Mat:
         """Return the coordinates (..., p c) in the eigenbasis of standardised ``slopes`` (..., p, c)."""
-        rotated: Block = _multiply(self._feature_axes.T, slopes) @ self._score_axes
-        return rotated.reshape(*slopes.shape[:-2], -1)
+        coordinates: Block = _multiply(self._feature_axes.T, slopes) @ self._score_axes
+        return coordinates.reshape(*slopes.shape[:-2], -1)
 
     def _compute_offsets(self, slopes: Block) -> Mat:
-        """Return the coordinates (..., p c) of the moves from the model of the expansion to ``slopes`` (..., p, c)."""
+        """Return the coordinates (..., p c) of the moves from the expansion point to ``slopes`` (..., p, c)."""
         return self._rotate((slopes - self._geometry.get_slopes(self._model)) * self._geometry.scales[:, None])
 
     def _rotate_gradient(self, gradient: Vec) -> Vec:
-        """Return the coordinates (p c,) of a ``gradient`` (d,) by the slopes at a fixed level."""
+        """Return the coordinates (p c,) of a ``gradient`` (d,) with respect to the slopes, at a fixed level."""
         geometry = self._geometry
-        centred = geometry.get_slopes(gradient) - np.outer(self._mean_row, gradient[-geometry.shape[1] :])
-        return self._rotate(centred / self._unit / geometry.scales[:, None])
+        slope_gradient = geometry.get_slopes(gradient) - np.outer(self._mean_row, gradient[-geometry.shape[1] :])
+        return self._rotate(slope_gradient / self._unit / geometry.scales[:, None])
 
     def _to_slopes(self, coordinates: Mat) -> Block:
         """Return the slopes (..., p, c) with these ``coordinates`` (..., p c)."""
-        by_axis = self._geometry.get_slopes(coordinates) @ self._score_axes.T
-        return _multiply(self._feature_axes, by_axis) / self._geometry.scales[:, None]
+        axis_slopes = self._geometry.get_slopes(coordinates) @ self._score_axes.T
+        return _multiply(self._feature_axes, axis_slopes) / self._geometry.scales[:, None]
 
     def fit_residuals(self, models: Mat) -> Block:
-        """Return the slopes (k, p, c) of moderate ridge regressions on what ``models`` (k, d) leave unexplained."""
+        """Return the slopes (k, p, c) of moderate ridge regressions on the residuals of ``models`` (k, d)."""
         if not self._values.any():
             return np.zeros((len(models), *self._geometry.shape))
         if self._task.has_noise:  # The expansion is exact, so the rows need not be read again.
@@ -114,14 +115,18 @@ class Quadratic:
         return self._to_slopes(-gradients / (self._values + self._values.mean() / 2))
 
     def average(self, means: Block, prior: Mat) -> Posterior:
-        """Average over slopes around each of the ``means`` (a, p, c); ``prior`` (a, r) weights these and ``RATIOS``."""
+        """Return the posterior under a mixture of normal priors around the ``means`` (a, p, c).
+
+        ``prior`` (a, r) is the probability of each mean with each of the ``RATIOS``. For classes and counts, a few
+        Newton steps renew the expansion at the posterior mean.
+        """
         posterior = self._average_once(means, prior)
         for _ in range(0 if self._task.has_noise else _NEWTON_STEPS - 1):
             if not np.isfinite(self._task.misfit(posterior.model)):
                 break
-            earlier = posterior
-            posterior = Quadratic(self._task, self._geometry, earlier.model)._average_once(means, prior)
-            if abs(posterior.log_evidence - earlier.log_evidence) < _SETTLED:
+            previous_posterior = posterior
+            posterior = Quadratic(self._task, self._geometry, previous_posterior.model)._average_once(means, prior)
+            if abs(posterior.log_evidence - previous_posterior.log_evidence) < _SETTLED:
                 break
         return posterior
 
@@ -133,6 +138,7 @@ class Quadratic:
         return normalise(log_weights)[1]
 
     def _average_once(self, means: Block, prior: Mat) -> Posterior:
+        """Return the posterior under the mixture of priors, from this expansion alone."""
         moves, log_weights, noise_vars = self._solve_grid(means, prior)
         (weights,), (log_evidence,) = normalise(log_weights.reshape(1, -1))
         new_variances = self._geometry.new_variances.repeat(self._geometry.shape[1])
@@ -141,40 +147,50 @@ class Quadratic:
         return Posterior(model, log_evidence, weights @ noise_vars.ravel(), weights @ uncertainties.ravel())
 
     def _solve_grid(self, means: Block, prior: Mat) -> _PosteriorGrid:
+        """Return the posterior under each combination of one of the ``means`` (a, p, c) with one of the ``RATIOS``."""
         variances = self._variances
         offsets = self._compute_offsets(means)[:, None]
-        moves, changes, penalties, volumes = _solve(self._values, self._gradient, offsets, variances)
+        moves, changes, penalties, log_determinants = _solve(self._values, self._gradient, offsets, variances)
         if self._task.has_noise:
             squares = np.maximum(2 * self._misfit + changes, CANCELLATION * self._misfit) + penalties + _TINY
             deviances = self._dof * np.log(squares)
             noise_vars = squares / max(self._dof, 1)
-        else:  # The expansion is poor far from its model, so each posterior mean is charged its true misfit.
+        else:  # The expansion is poor far from its model, so the true misfit of each posterior mean is used.
             misfits = np.array([self._task._compute_misfits(models) for models in self._apply(moves)])
             if not self._is_exact:
                 self._backtrack(moves, misfits, penalties, offsets[:, 0], variances[:, 0])
             deviances = 2 * np.fmin(misfits, 1 / _TINY) + penalties + np.log1p(LEVEL_VAR * self.level_values).sum()
             noise_vars = np.ones_like(deviances)
-        return _PosteriorGrid(moves, np.log(prior[:, : len(variances)]) - (deviances + volumes) / 2, noise_vars)
+        return _PosteriorGrid(
+            moves, np.log(prior[:, : len(variances)]) - (deviances + log_determinants) / 2, noise_vars
+        )
 
     def _backtrack(self, moves: Block, misfits: Mat, penalties: Mat, offsets: Mat, variances: Vec) -> None:
-        """Halve in place the ``moves`` (a, r, p c) that lower their posterior density, and renew their two costs."""
+        """Halve in place the ``moves`` (a, r, p c) that lower their posterior density.
+
+        Their ``misfits`` and ``penalties`` (a, r) are updated in place too.
+        """
         costs_at_start = 2 * self._misfit + np.vecdot(offsets, offsets)[:, None] / variances
         for _ in range(_HALVINGS):
-            means, ratios = np.nonzero(~(2 * misfits + penalties <= costs_at_start))
-            if not len(means):
+            mean_indices, ratio_indices = np.nonzero(~(2 * misfits + penalties <= costs_at_start))
+            if not len(mean_indices):
                 return
-            shorter = moves[means, ratios] / 2
-            moves[means, ratios] = shorter
-            misfits[means, ratios] = self._task._compute_misfits(self._apply(shorter))
-            penalties[means, ratios] = np.square(shorter - offsets[means]).sum(axis=1) / variances[ratios]
+            halved_moves = moves[mean_indices, ratio_indices] / 2
+            moves[mean_indices, ratio_indices] = halved_moves
+            misfits[mean_indices, ratio_indices] = self._task._compute_misfits(self._apply(halved_moves))
+            penalties[mean_indices, ratio_indices] = (
+                np.square(halved_moves - offsets[mean_indices]).sum(axis=1) / variances[ratio_indices]
+            )
 
     def share_level(self, offset: Vec, noise_var: float) -> Vec:
-        """Return the posterior mean (c,) of a change of the level, if that of the neighbours lies at ``offset``."""
+        """Return the posterior mean (c,) of the level's change, if the neighbours' level is ``offset`` (c,) away."""
         axes = self._score_axes
         variances = _LEVEL_VARIANCES[:, None]
         offsets = (offset @ axes)[None].repeat(len(variances), axis=0)
-        offsets[-1] = 0  # A level of its own does not depend on the neighbours, so it prevails if theirs is remote.
-        moves, changes, penalties, volumes = _solve(self.level_values, self._level_gradient, offsets, variances)
+        offsets[-1] = 0  # An unrelated level ignores the neighbours, so it prevails if their level is remote.
+        moves, changes, penalties, log_determinants = _solve(
+            self.level_values, self._level_gradient, offsets, variances
+        )
         deviances = changes + penalties
         if self._task.has_noise:
             dof = max(self._dof, 1)
@@ -182,7 +198,7 @@ class Quadratic:
         else:
             shifts = np.pad(moves @ axes.T, ((0, 0), (len(self._values), 0)))
             deviances = 2 * np.fmin(self._task._compute_misfits(self._model + shifts), 1 / _TINY) + penalties
-        (weights,), _ = normalise((np.log(_LEVEL_PRIOR) - (deviances + volumes) / 2)[None])
+        (weights,), _ = normalise((np.log(_LEVEL_PRIOR) - (deviances + log_determinants) / 2)[None])
         change: Vec = axes @ (weights[:-1] @ moves[:-1])
         return change
 
@@ -203,13 +219,13 @@ def _multiply(matrix: Mat, blocks: Block) -> Block:
     return (columns.reshape(-1, len(matrix)) @ matrix.T).reshape(columns.shape).mT
 
 
-def _solve(values: Vec, gradient: Vec, offsets: Block, variances: Mat) -> tuple[Block, Mat, Mat, Vec]:
+def _solve(curvatures: Vec, gradient: Vec, offsets: Block, variances: Mat) -> tuple[Block, Mat, Mat, Vec]:
     """Minimise a diagonal quadratic under the priors N(offset, variance I), for each of the ``variances`` (r, 1).
 
     Return the minimisers, twice the values of the quadratic and of the priors' exponents there, and log determinants.
     """
-    stretches = 1 + variances * values
+    stretches = 1 + variances * curvatures
     moves = (offsets - variances * gradient) / stretches
-    changes = np.vecdot(2 * gradient + values * moves, moves)
-    penalties = np.vecdot(np.square(gradient + values * offsets), variances / np.square(stretches))
+    changes = np.vecdot(2 * gradient + curvatures * moves, moves)
+    penalties = np.vecdot(np.square(gradient + curvatures * offsets), variances / np.square(stretches))
     return moves, changes, penalties, np.log(stretches).sum(axis=-1)
