@@ -1,1 +1,1 @@
-"""Empirical Bayes: a model for each task, under a prior that the ranks estimate together."""
+"""The method ``empirical-bayes``: a model for each task, under a prior that the ranks estimate together."""

@@ -1,8 +1,8 @@
-"""The priors among which a rank chooses: two of its own, and those that the records of other tasks propose.
+"""The candidate priors of a rank: two local ridges, and the priors that the records of other tasks propose.
 
-Nothing here looks at the rank's targets, so its rows can judge the priors as if they were held out. Each group of
-similar records proposes priors of its own, with a probability that does not grow with the size of the group.
-Axes: k records, p features, c scores, r directions.
+A record holds the slopes and the z-scores of one task. Nothing here reads the rank's targets, so its rows can evaluate
+the priors as if they were held out. Each group of similar records proposes priors of its own, with a probability that
+does not grow with the size of the group. Shapes count k records, p features, c scores of a row and r directions.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ __all__ = [
 ]
 
 RANKS = (1, 2, 3, 5, 8)
-"""numbers of common directions that are tried"""
+"""The numbers of common directions that are tried."""
 SUPPORT_SIZES = (3, 6, 10, 16, 28, 60, 150)
-"""numbers of common features that are tried"""
+"""The numbers of common features that are tried."""
 _RELEVANCE_DECAY = 1.5
-"""A power law favours no number of common features. Beyond 1, useless columns add little to its sum."""
+"""The exponent of a power law, which favours no number of common features. Above 1, useless columns add little."""
 _LARGEST_Z = 5.0
 
 
@@ -44,30 +44,30 @@ class Directions(NamedTuple):
     """Several priors, each of which lets a model have large components along r combinations of the records."""
 
     probability: float
-    """of all of them together"""
+    """The total prior probability of these priors."""
     combinations: Block
-    """(priors, r, k)"""
+    """(priors, r, k) The coefficient of each record in each direction of each prior."""
     is_mean: bool = False
-    """whether the one component is expected to be 1, and not 0"""
+    """Whether the single direction is a mean, so that its component has the prior mean 1 instead of 0."""
 
 
 class Family(NamedTuple):
-    """Priors with the same variances of the features."""
+    """A set of priors that share the prior variances of the features, and differ in their common directions."""
 
     columns: NDArray[np.intp]
-    """(s,) the features that they use"""
+    """(s,) The indices of the s features that the priors use."""
     variances: Vec
-    """(s,) such that a score has the variance 1"""
+    """(s,) The prior variances of these features, scaled so that a score has the variance 1."""
     values: Vec
     basis: Mat
-    """eigenvalues and eigenvectors of the covariance of the rank's scores"""
+    """The eigenvectors of the prior covariance of the rank's scores. Its eigenvalues are ``values``."""
     models: Block
-    """(k, s, c) the records"""
+    """(k, s, c) The slopes of the records on these features."""
     directions: list[Directions]
 
 
 class Support(NamedTuple):
-    """A prior without directions, before its decomposition."""
+    """A zero-mean prior on a subset of the features, without common directions and not yet eigendecomposed."""
 
     columns: NDArray[np.intp]
     variances: Vec
@@ -75,30 +75,31 @@ class Support(NamedTuple):
 
 
 def normalise(vectors: Mat) -> Mat:
-    """Return ``vectors`` (..., p) with the length 1, or 0."""
-    unit: Mat = vectors / (np.linalg.norm(vectors, axis=-1, keepdims=True) + TINY)
-    return unit
+    """Return ``vectors`` (..., p) scaled to unit length. A zero vector stays zero."""
+    unit_vectors: Mat = vectors / (np.linalg.norm(vectors, axis=-1, keepdims=True) + TINY)
+    return unit_vectors
 
 
 def propose_alone(rows: Rows) -> list[Family]:
-    """Return the ridge on the agreed scale of the features, and that on the rank's own, which nobody can distort."""
+    """Return two ridge priors, on the features' agreed scale and on the local scale, which no peer can distort."""
     columns = np.flatnonzero(rows.power)
-    agreed = _make_support(rows, np.arange(len(rows.power)), rows.damping, 0.45)
-    own = _make_support(rows, columns, 1 / rows.power[columns], 0.05)
-    return [make_plain_family(rows, agreed), make_plain_family(rows, own)]
+    agreed_support = _make_support(rows, np.arange(len(rows.power)), rows.damping, 0.45)
+    local_support = _make_support(rows, columns, 1 / rows.power[columns], 0.05)
+    return [make_plain_family(rows, agreed_support), make_plain_family(rows, local_support)]
 
 
 def propose_directions(rows: Rows, ridge: Family, models: Block, probability: float) -> Family:
-    """Return the priors by which the task is near the mean of a group of ``models`` (k, p, c), or in a span of them."""
+    """Return the priors under which the task is near the mean of a group of ``models`` (k, p, c), or their span."""
     count = len(models)
-    flat = _limit_unseen(rows, models).reshape(count, -1)
-    lengths = np.linalg.norm(flat, axis=1)
-    units = normalise(flat)
-    clipped = _clip_entries(units)
-    groups = _find_groups(units)
+    flat_models = _limit_unseen(rows, models).reshape(count, -1)
+    lengths = np.linalg.norm(flat_models, axis=1)
+    unit_models = normalise(flat_models)
+    clipped_models = _clip_entries(unit_models)
+    groups = _find_groups(unit_models)
     typical_lengths = np.array([np.median(lengths[group > 0]) for group in groups])
     means = groups * (typical_lengths / groups.sum(axis=1))[:, None]
-    # The first k rows of the family are the clipped models. A small group needs the others: it is what gets clipped.
+    # The first k rows of the family are the clipped models. A small group needs the unclipped ones that follow, as
+    # clipping cuts its entries.
     mean_of_all = np.pad(means[:1], ((0, 0), (0, count)))[:, None]
     means_of_groups = np.pad(means, ((0, 0), (count, 0)))[:, None]
     directions = [
@@ -106,17 +107,20 @@ def propose_directions(rows: Rows, ridge: Family, models: Block, probability: fl
         for combinations in (mean_of_all, means_of_groups)
         for is_mean in (False, True)
     ]
-    axes = np.pad(_find_axes(clipped), ((0, 0), (0, count)))
-    ranks = [rank for rank in RANKS if rank <= count]
-    directions += [Directions(probability / (3 * len(ranks)), axes[None, :rank]) for rank in ranks]
-    stacked = np.concatenate((clipped, units)).reshape(-1, *models.shape[1:])
-    return ridge._replace(models=stacked, directions=directions)
+    axes = np.pad(_find_axes(clipped_models), ((0, 0), (0, count)))
+    direction_counts = [direction_count for direction_count in RANKS if direction_count <= count]
+    directions += [
+        Directions(probability / (3 * len(direction_counts)), axes[None, :direction_count])
+        for direction_count in direction_counts
+    ]
+    all_models = np.concatenate((clipped_models, unit_models)).reshape(-1, *models.shape[1:])
+    return ridge._replace(models=all_models, directions=directions)
 
 
 def propose_supports(rows: Rows, z_scores: Mat) -> Iterator[list[Support]]:
-    """Yield for each size the priors by which the task uses only features with large ``z_scores`` (k, p) elsewhere.
+    """Yield, for each support size, the priors that use only features with large ``z_scores`` (k, p) in other tasks.
 
-    Their probabilities sum to 1.
+    The probabilities of all these priors sum to 1.
     """
     sizes = [size for size in SUPPORT_SIZES if 2 * size < len(rows.power)]
     rankings = [(scores, np.argsort(-scores, kind="stable")) for scores in _rank_features(z_scores)]
@@ -132,52 +136,55 @@ def propose_supports(rows: Rows, z_scores: Mat) -> Iterator[list[Support]]:
 
 
 def estimate_relevance(z_scores: Mat) -> Vec:
-    """Return relative prior variances (p,) that fall with a feature's place by the ``z_scores`` (k, p) of others."""
-    places = np.argsort(np.argsort(-next(_rank_features(z_scores)), kind="stable"))
-    relevance: Vec = (places + SUPPORT_SIZES[0]) ** -_RELEVANCE_DECAY
+    """Return relative prior variances (p,) that decay along the features' ranking by others' ``z_scores`` (k, p)."""
+    positions = np.argsort(np.argsort(-next(_rank_features(z_scores)), kind="stable"))
+    relevance: Vec = (positions + SUPPORT_SIZES[0]) ** -_RELEVANCE_DECAY
     return relevance
 
 
 def add_directions(rows: Rows, supports: list[Family], models: Block, probability: float) -> list[Family]:
-    """Return ``supports`` with further priors, by which the task is near a span of ``models`` (k, p, c) on them."""
-    clipped = _clip_entries(normalise(_limit_unseen(rows, models).reshape(len(models), -1))).reshape(models.shape)
+    """Return the ``supports`` with priors under which the task is near a span of ``models`` (k, p, c) on them."""
+    clipped_models = _clip_entries(normalise(_limit_unseen(rows, models).reshape(len(models), -1))).reshape(
+        models.shape
+    )
     families = []
     for support in supports:
-        restricted = clipped[:, support.columns] * support.variances[:, None]
-        axes = _find_axes(restricted.reshape(len(models), -1))
+        support_models = clipped_models[:, support.columns] * support.variances[:, None]
+        axes = _find_axes(support_models.reshape(len(models), -1))
         share = probability * support.directions[0].probability / 3
-        directions = [Directions(share, part[None]) for part in (0 * axes[:1], axes[:1], axes[:3])]
-        families.append(support._replace(models=restricted, directions=directions))
+        directions = [Directions(share, combinations[None]) for combinations in (0 * axes[:1], axes[:1], axes[:3])]
+        families.append(support._replace(models=support_models, directions=directions))
     return families
 
 
 def _make_support(rows: Rows, columns: NDArray[np.intp], variances: Vec, probability: float) -> Support:
+    """Return the prior on these ``columns``, with the ``variances`` scaled so that a score has the variance 1."""
     return Support(columns, variances / (variances @ rows.power[columns]), probability)
 
 
 def make_plain_family(rows: Rows, support: Support) -> Family:
-    """Return the family that has this one prior."""
+    """Return a family whose only prior is ``support``, without records or common directions."""
     columns, variances, probability = support
-    nothing = np.zeros((1, len(columns), rows.y.shape[1]))
+    zero_models = np.zeros((1, len(columns), rows.y.shape[1]))
     directions = [Directions(probability, np.zeros((1, 1, 1)))]
-    return Family(columns, variances, *rows.decompose(columns, variances), nothing, directions)
+    return Family(columns, variances, *rows.decompose(columns, variances), zero_models, directions)
 
 
 def _limit_unseen(rows: Rows, models: Block) -> Block:
-    """Shrink the weights of features that are constant in the rank's rows, which cannot refute them, to usual sizes."""
+    """Shrink to usual sizes the weights of features that are constant in the rank's rows, which cannot refute them."""
     is_seen = rows.power > 0
     if is_seen.all():
         return models
     squares = np.vecdot(models, models)
     ratios = squares[:, is_seen].mean(axis=1) / np.maximum(squares[:, ~is_seen].mean(axis=1), 1e-100)
-    limited: Block = models * np.where(is_seen, 1, np.sqrt(np.minimum(ratios, 1))[:, None])[..., None]
-    return limited
+    shrunk_models: Block = models * np.where(is_seen, 1, np.sqrt(np.minimum(ratios, 1))[:, None])[..., None]
+    return shrunk_models
 
 
-def _clip_entries(units: Mat) -> Mat:
-    """Return ``units`` (k, p) without the large entries that less than a third of them have."""
-    limits = 3 * np.sort(np.abs(units), axis=0)[7 * (len(units) - 1) // 10]
-    return normalise(np.clip(units, -limits, limits))
+def _clip_entries(unit_models: Mat) -> Mat:
+    """Clip the large entries that less than a third of the ``unit_models`` (k, p) have, and normalise again."""
+    limits = 3 * np.sort(np.abs(unit_models), axis=0)[7 * (len(unit_models) - 1) // 10]
+    return normalise(np.clip(unit_models, -limits, limits))
 
 
 def _find_axes(models: Mat) -> Mat:
@@ -186,23 +193,26 @@ def _find_axes(models: Mat) -> Mat:
     return axes
 
 
-def _find_groups(units: Mat) -> Mat:
-    """Return the members (groups, k) of all ``units`` (k, p), of each cluster of them, and of what a cluster leaves."""
-    from scipy.cluster.hierarchy import linkage  # Learning alone need not load it.
+def _find_groups(unit_models: Mat) -> Mat:
+    """Return the membership (groups, k) of each hierarchical cluster of ``unit_models`` and of its complement.
 
-    count = len(units)
+    The first group contains all models.
+    """
+    from scipy.cluster.hierarchy import linkage  # Local training need not load this module.
+
+    count = len(unit_models)
     if count == 1:
         return np.ones((1, 1))
-    distances = np.maximum(1 - units @ units.T, 0)[np.triu_indices(count, 1)]
+    distances = np.maximum(1 - unit_models @ unit_models.T, 0)[np.triu_indices(count, 1)]
     clusters = list(np.eye(count))
-    for first, second in linkage(distances, "average")[:, :2].astype(np.intp):
-        clusters.append(clusters[first] + clusters[second])
-    merged = np.array(clusters[count:][::-1])
-    return np.concatenate((merged, 1 - merged[1:]))
+    for left, right in linkage(distances, "average")[:, :2].astype(np.intp):
+        clusters.append(clusters[left] + clusters[right])
+    memberships = np.array(clusters[count:][::-1])
+    return np.concatenate((memberships, 1 - memberships[1:]))
 
 
 def _rank_features(z_scores: Mat) -> Iterator[Vec]:
-    """Yield the evidence (p,) that features are common: by all records, and by parts of them that may be honest."""
+    """Yield the evidence (p,) that each feature is common, by all records and then by subsets that may be honest."""
     count = len(z_scores)
     is_seen = z_scores != 0
     squares = np.where(is_seen, normalise(z_scores) ** 2 * is_seen.sum(axis=1, keepdims=True), 1)

@@ -1,11 +1,11 @@
-"""How far a rank moves from its best local model towards the posterior under the common prior.
+"""The weight with which a rank mixes the posterior under the common prior into its best local model.
 
 Theory of operation
 -------------------
-The evidence alone is a poor judge in two cases. For many classes it rests on a Kronecker factorisation of the Hessian,
-which favours priors that are too narrow. And false votes can make the prior rigid and the noise large, so that a bad
-fit looks like chance. Either way the posterior fits the rank's rows much worse than its few degrees of freedom explain,
-which the exact loss reveals. So the two models are averaged by a criterion of the type of Mallows's C_p.
+The evidence alone is a poor criterion in two cases. For many classes it rests on a Kronecker factorisation of the
+Hessian, which favours priors that are too narrow. And false votes can make the prior rigid and the noise large, so that
+a bad fit looks like chance. Either way the posterior fits the rank's rows much worse than its few degrees of freedom
+explain, which the exact loss reveals. So the two models are averaged by a criterion of the type of Mallows's C_p.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ __all__ = ["choose_share", "count_dof", "fit_baseline"]
 PREFERENCE = 2.0
 """The log prior odds of the posterior against the local model. Without them the noise of a few rows would decide."""
 KRONECKER_SHARE = 0.5
-"""The factorised Hessian lets every row inform on all classes, and so counts too many degrees of freedom."""
+"""The discount on the degrees of freedom of a factorised Hessian, which lets every row inform on all classes."""
 
 
 def fit_baseline(task: Likelihood, ridge_model: Vec) -> tuple[Vec, float]:
-    """Return the model of ``local:best=true``, and by how much its log evidence exceeds that of a ridge.
+    """Return the model of ``local:best=true``, and the amount by which its log evidence exceeds that of a ridge.
 
-    A likelihood of the user's own has only its ridge.
+    For a user-defined likelihood the baseline is ``ridge_model``.
     """
     fit = LocalFit(ridge_model) if task._observations(keeps_sparse=True) is None else fit_alone([task])[0]
     return np.asarray(fit.model, np.float64), max(float(fit.log_gain), 0.0)
@@ -43,13 +43,14 @@ def count_dof(spectrum: Spectrum) -> float:
 
 
 def choose_share(task: Likelihood, local_model: Vec, posterior_model: Vec, noise_var: float, saved_dof: float) -> float:
-    """Return the share s in [0, 1] of the posterior that minimises misfit / noise - s (saved_dof + PREFERENCE).
+    """Return the share s in [0, 1] of the posterior that minimises misfit / noise - s (saved_dof + log odds).
 
-    The misfit is interpolated by a parabola, which is exact for least squares.
+    The log odds are ``PREFERENCE``. The misfit, or negative log-likelihood, is interpolated by a parabola, which is
+    exact for least squares.
     """
-    start = task.misfit(local_model)
-    middle = task.misfit((local_model + posterior_model) / 2)
-    end = task.misfit(posterior_model)
-    curvature = maximum(4 * (start - 2 * middle + end), ROUNDING * noise_var + TINY)
+    local_misfit = task.misfit(local_model)
+    midpoint_misfit = task.misfit((local_model + posterior_model) / 2)
+    posterior_misfit = task.misfit(posterior_model)
+    curvature = maximum(4 * (local_misfit - 2 * midpoint_misfit + posterior_misfit), ROUNDING * noise_var + TINY)
     reward = noise_var * (saved_dof + PREFERENCE)
-    return number(np.clip(0.5 + (reward + start - end) / curvature, 0.0, 1.0))
+    return number(np.clip(0.5 + (reward + local_misfit - posterior_misfit) / curvature, 0.0, 1.0))

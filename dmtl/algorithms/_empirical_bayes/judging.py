@@ -1,10 +1,11 @@
-"""What a rank makes of its rows and of the others' records: its own records, and its model.
+"""The computation of a rank's own records and of its model, from its rows and the records of other ranks.
 
 Theory of operation
 -------------------
-First records were sealed, so no prior that they propose depends on this rank's targets, and the posterior mean m over
-these priors and learning alone is not fooled by an echo. Later records and the primal-dual method give a better model
-where ranks are honest, but nothing protects their evidence. So ``limit_move`` cuts the step from m towards it.
+First records were sealed, or committed to by a hash, before round 0. So no prior that they propose depends on this
+rank's targets, and the posterior mean m over these priors and learning alone is not fooled by an echo, which is a
+record that feeds the rank's own noise back to it. Later records and the primal-dual method give a better model where
+ranks are honest, but nothing protects their evidence. So ``limit_move`` shortens the step from m towards that model.
 """
 
 from __future__ import annotations
@@ -36,36 +37,42 @@ from dmtl.core.types import Block, Mat, Vec, View
 __all__ = ["Judge", "SealedModel"]
 
 LEVEL_STAKE = 0.5
-"""Records have no intercepts. To share these, a rank also risks this share of the variance of its mean target."""
+"""The share of the variance of its mean target that a rank also risks to pool intercepts, which records lack."""
 _PRIMAL_DUAL_ODDS = 30.0
-"""prior odds of the primal-dual model: its hyperparameters rest on all tasks, which a few rows cannot show"""
+"""The prior odds of the primal-dual model. Its hyperparameters rest on all tasks, a benefit that few rows cannot show.
+"""
 _UNLIKE = 0.5
 _MOST_SHARPENING = 8.0
-"""largest factor between the slopes of classes and those of their working responses"""
+"""The largest factor between the slopes of a classifier and those of the regression on its working responses."""
 _LINK_VAR = 0.1
-"""relative variance of the difference between these two"""
+"""The relative variance of the difference between the slopes of a classifier and those of that regression."""
 
 
 class SealedModel(NamedTuple):
-    """The conclusion from the first records."""
+    """The model that rests on the sealed first records only, and the distance by which the rank may leave it."""
 
     model: Vec
-    """(d,) m"""
+    """(d,) The posterior mean m."""
     allowance: float
-    """the squared distance from it within which the rank's model stays"""
+    """The largest squared distance of the rank's model from m."""
     cooperation: float
-    """posterior probability of the priors that other ranks have proposed"""
+    """The posterior probability of the priors that other ranks have proposed."""
     records: int
-    """how many first records it rests on; -1 before the first conclusion"""
+    """The number of first records that m rests on, or -1 before m has been computed."""
 
 
 class Judge:
-    """The computations of one rank. Arguments ``first`` and ``latest`` are the records (k, .) of other ranks."""
+    """The estimator of one rank, which evaluates the records of other ranks on its own rows.
+
+    In all methods, ``first_records`` and ``latest_records`` have one row for each of k other ranks. ``steps`` are the
+    contributions of the rank's rows to its own earlier records.
+    """
 
     def __init__(self, task: Likelihood, local_model: Vec, shares_rows: bool = False, is_former: bool = False) -> None:
-        """With ``shares_rows`` the other tasks are further targets of the same rows, and may have the same noise.
+        """Reduce the task's rows to a least-squares problem.
 
-        A run of format 6 ``is_former``, and takes the rows of a group for independent.
+        If ``shares_rows`` is true, the other tasks are further targets of the same rows, and may have the same noise.
+        ``is_former`` is true for a run of format 6, which treats the rows of a group as independent.
         """
         self._shares_rows = shares_rows
         self._task = task
@@ -78,7 +85,7 @@ class Judge:
         return propose_alone(self.rows)
 
     def learn_alone(self) -> tuple[Vec, float]:
-        """Return the model (d,) of informative rows without any record or seed, and its log Bayes factor."""
+        """Return the model (d,) of informative rows, which needs no record or seed, and its log Bayes factor."""
         average = average_priors(self.rows, self._alone, stream(0, Purpose.INIT, 0))
         return self._to_model(average), average.log_bayes_factor
 
@@ -90,115 +97,157 @@ class Judge:
         """Return whether the rank's rows alone give a ridge without own features less than 5 % of the probability."""
         return self.rows.is_informative and average_priors(self.rows, self._alone[:1], rng).log_bayes_factor > 3
 
-    def refine(self, first: Mat, latest: Mat, steps: Mat, view: View) -> tuple[Vec, Vec]:
-        """Return what the others say about the rank's slopes (p c,), and the step on its rows that removes their bias.
+    def refine(self, first_records: Mat, latest_records: Mat, steps: Mat, view: View) -> tuple[Vec, Vec]:
+        """Return the slopes (p c,) that the records suggest, and the step on the rank's rows that debiases them.
 
-        Their sum is its next record. That is less noisy than the last, because the step has less left to explain.
+        The sum of the two is the rank's next record. It is less noisy than the last, because the step has less left to
+        explain.
         """
         rows = self.rows
         families = [
             *self._alone,
-            propose_directions(rows, self._alone[0], self._remove_echo(first, latest, steps), 0.5),
+            propose_directions(rows, self._alone[0], self._remove_echo(first_records, latest_records, steps), 0.5),
         ]
-        common = average_priors(rows, families, view.rng(Purpose.INIT), has_own=False).centre
-        return common.ravel(), rows.estimate_slopes(rows.y - rows.predict(common))
+        common_slopes = average_priors(rows, families, view.rng(Purpose.INIT), has_own=False).centre
+        return common_slopes.ravel(), rows.estimate_slopes(rows.y - rows.predict(common_slopes))
 
-    def refine_z_scores(self, latest: Mat) -> Vec:
-        """Return z-scores (p,) in which the features that others have found no longer mask the weaker ones."""
-        return self.rows.compute_z_scores(estimate_relevance(self._read_z_scores(latest)))
+    def refine_z_scores(self, latest_records: Mat) -> Vec:
+        """Return z-scores (p,) in which the features that other tasks have found no longer mask the weaker ones."""
+        return self.rows.compute_z_scores(estimate_relevance(self._read_z_scores(latest_records)))
 
-    def conclude_sealed(self, first: Mat, view: View) -> SealedModel:
-        """Return m, and how far the rank may leave it."""
+    def conclude_sealed(self, first_records: Mat, view: View) -> SealedModel:
+        """Return the posterior mean m from the sealed records, with the distance by which the rank may leave it."""
         rows = self.rows
         if not rows.is_informative:
-            # One or two numbers say nothing about their noise, and equal ones that there is none.
+            # One or two targets give no estimate of the noise. More targets that are all equal show that it is 0.
             allowance = (0.0 if rows.dof >= 2 else np.inf) if self._task.has_noise else LEVEL_STAKE / (rows.dof + 1)
-            return SealedModel(self._local_model, allowance, 0.0, len(first))
-        alone = self._average([], view)
-        sealed = self._average(self._propose(first, self._read_slopes(first)), view) if len(first) else alone
-        model = self._to_model(sealed)
-        error = sealed.error if self._task.has_noise else 1.0
-        allowance = STAKE * rows.measure(model - self._to_model(alone)) + LEVEL_STAKE * error / (rows.dof + 1)
-        return SealedModel(model, allowance, sealed.cooperation, len(first))
+            return SealedModel(self._local_model, allowance, 0.0, len(first_records))
+        local_average = self._average([], view)
+        sealed_average = (
+            self._average(self._propose(first_records, self._read_slopes(first_records)), view)
+            if len(first_records)
+            else local_average
+        )
+        model = self._to_model(sealed_average)
+        error = sealed_average.error if self._task.has_noise else 1.0
+        allowance = STAKE * rows.measure(model - self._to_model(local_average)) + LEVEL_STAKE * error / (rows.dof + 1)
+        return SealedModel(model, allowance, sealed_average.cooperation, len(first_records))
 
     def conclude(
-        self, sealed: SealedModel, first: Mat, latest: Mat, steps: Mat, rival: tuple[Vec, float] | None, view: View
+        self,
+        sealed_model: SealedModel,
+        first_records: Mat,
+        latest_records: Mat,
+        steps: Mat,
+        rival: tuple[Vec, float] | None,
+        view: View,
     ) -> Vec:
-        """Return the model (d,); ``rival`` is that of the primal-dual method, and its log Bayes factor."""
-        model = sealed.model
+        """Return the final model (d,), which stays within the allowance around the ``sealed_model``.
+
+        ``rival`` is the model of the primal-dual method and its log Bayes factor, or None.
+        """
+        model = sealed_model.model
         log_factor = -np.inf
-        if len(first) and self.rows.is_informative and not self._shares_rows:
-            families = self._propose(latest, self._remove_echo(first, latest, steps), 0.8)
-            families.append(propose_directions(self.rows, self._alone[0], self._read_slopes(first), 0.1))
+        if len(first_records) and self.rows.is_informative and not self._shares_rows:
+            families = self._propose(latest_records, self._remove_echo(first_records, latest_records, steps), 0.8)
+            families.append(propose_directions(self.rows, self._alone[0], self._read_slopes(first_records), 0.1))
             average = self._average(families, view)
             model = self._to_model(average)
             log_factor = average.log_bayes_factor
         if rival and not self._shares_rows:
             model = model + expit(rival[1] - log_factor + np.log(_PRIMAL_DUAL_ODDS)) * (rival[0] - model)
-        return limit_move(sealed.model, model, sealed.allowance, self.rows.measure)
+        return limit_move(sealed_model.model, model, sealed_model.allowance, self.rows.measure)
 
-    def offer_unseen(self, slopes: Vec, model: Vec, all_first: Mat) -> Vec:
-        """Return the ``slopes`` (p c,) of a record with the ``model``'s clear effects of columns that others lack."""
-        varies = self._read_z_scores(all_first) != 0
-        sealed = self._read_slopes(all_first)
-        effects = estimate_clear_effects(sealed, sealed, varies, (self.rows.power > 0) & ~varies.all(axis=0))
+    def offer_unseen(self, slopes: Vec, model: Vec, all_first_records: Mat) -> Vec:
+        """Return a record's ``slopes`` (p c,) with some entries replaced by the weights of the ``model``.
+
+        These are the columns that have a significant effect and vary in the rank's rows, but are constant in another
+        task.
+        """
+        is_varying = self._read_z_scores(all_first_records) != 0
+        sealed_slopes = self._read_slopes(all_first_records)
+        effects = estimate_clear_effects(
+            sealed_slopes, sealed_slopes, is_varying, (self.rows.power > 0) & ~is_varying.all(axis=0)
+        )
         return np.where(effects.ravel(), self._to_slopes(model).ravel(), slopes)
 
-    def adopt_unseen(self, model: Vec, first: Mat, latest: Mat) -> Vec:
-        """Return the ``model`` with at least the clear effects of its constant columns; its rows keep their scores."""
+    def adopt_unseen(self, model: Vec, first_records: Mat, latest_records: Mat) -> Vec:
+        """Return the ``model`` with the significant effects that other tasks find for its constant columns.
+
+        A weight only moves in the direction of the effect's sign, until it reaches the effect. The scores of the rank's
+        own rows do not change.
+        """
         rows = self.rows
-        varies = self._read_z_scores(first) != 0
-        effects = estimate_clear_effects(self._read_slopes(first), self._read_slopes(latest), varies, rows.power == 0)
+        is_varying = self._read_z_scores(first_records) != 0
+        effects = estimate_clear_effects(
+            self._read_slopes(first_records), self._read_slopes(latest_records), is_varying, rows.power == 0
+        )
         shortfalls = effects - self._to_slopes(model)
-        centred = rows._replace(mean_y=np.zeros_like(rows.mean_y))
-        return model + centred.to_model(shortfalls * (shortfalls * effects > 0))
+        centred_rows = rows._replace(mean_y=np.zeros_like(rows.mean_y))
+        return model + centred_rows.to_model(shortfalls * (shortfalls * effects > 0))
 
     def _to_slopes(self, model: Vec) -> Mat:
+        """Return the slopes (p, c) of a ``model`` (d,)."""
         return model.reshape(-1, self.rows.to_scores.shape[1])[: self._shape[0]] @ self.rows.to_scores.T
 
     def _read_slopes(self, records: Mat) -> Block:
+        """Return the slopes (k, p, c) of the ``records``."""
         return records[:, HEADER : HEADER + np.prod(self._shape)].astype(np.float64).reshape(-1, *self._shape)
 
     def _read_z_scores(self, records: Mat) -> Mat:
+        """Return the z-scores (k, p) of the ``records``."""
         return records[:, HEADER + self._task.dim :][:, : self._shape[0]].astype(np.float64)
 
     def _propose(self, records: Mat, models: Block, share: float = 1.0) -> list[Family]:
+        """Return the families of priors that the z-scores of ``records`` and the slopes ``models`` (k, p, c) suggest.
+
+        ``share`` scales their prior probabilities.
+        """
         z_scores = self._read_z_scores(records)
         if self._shares_rows:
-            # The same noise is an echo that no seal prevents. It would pass for a common direction, and for common
-            # features where targets are alike. So only unlike tasks propose, and only features.
+            # Shared noise acts as an echo that sealing cannot prevent. It would pass for a common direction, and for
+            # common features where targets are alike. So only dissimilar tasks propose priors, and only of features.
             cosines = normalise(models.reshape(len(models), -1)) @ normalise(self.rows.estimate_slopes(self.rows.y))
             z_scores = z_scores[np.abs(cosines) < _UNLIKE]
             models = np.zeros_like(models[:1])
             if not len(z_scores):
                 return []
-        supports = [merge_supports(self.rows, of_size) for of_size in propose_supports(self.rows, z_scores)]
-        sparse = add_directions(self.rows, supports, models, share / 4)
-        return [propose_directions(self.rows, self._alone[0], models, share / (4 if sparse else 2)), *sparse]
+        supports = [
+            merge_supports(self.rows, supports_of_size) for supports_of_size in propose_supports(self.rows, z_scores)
+        ]
+        sparse_families = add_directions(self.rows, supports, models, share / 4)
+        return [
+            propose_directions(self.rows, self._alone[0], models, share / (4 if sparse_families else 2)),
+            *sparse_families,
+        ]
 
-    def _average(self, proposed: list[Family], view: View) -> Average:
+    def _average(self, families: list[Family], view: View) -> Average:
+        """Return the posterior means over the local ridges and these ``families`` of priors."""
         rng = stream(view.seed, Purpose.INIT, view.rank)
-        return average_priors(self.rows, [*self._alone, *proposed], rng)
+        return average_priors(self.rows, [*self._alone, *families], rng)
 
-    def _remove_echo(self, first: Mat, latest: Mat, steps: Mat) -> Block:
-        """Return the latest slopes (k, p, c), which may have moved along the rank's own ``steps`` as far as most have.
+    def _remove_echo(self, first_records: Mat, latest_records: Mat, steps: Mat) -> Block:
+        """Return the latest slopes (k, p, c), with their moves along the rank's ``steps`` clipped at the median.
 
-        This keeps the gain where few ranks echo. The promise does not rest on it.
+        This keeps the gain of later records where few ranks echo. The bound on the harm does not depend on it.
         """
-        sealed, models = (self._read_slopes(records).reshape(len(first), -1) for records in (first, latest))
+        sealed_models, latest_models = (
+            self._read_slopes(records).reshape(len(first_records), -1) for records in (first_records, latest_records)
+        )
         basis = np.linalg.qr(steps.T).Q
-        changes = (normalise(models) - normalise(sealed)) @ basis
+        changes = (normalise(latest_models) - normalise(sealed_models)) @ basis
         limits = np.median(np.abs(changes), axis=0)
-        excess = (changes - np.clip(changes, -limits, limits)) * np.linalg.norm(models, axis=1, keepdims=True)
-        cleaned: Block = (models - excess @ basis.T).reshape(-1, *self._shape)
-        return cleaned
+        excess = (changes - np.clip(changes, -limits, limits)) * np.linalg.norm(latest_models, axis=1, keepdims=True)
+        clipped_models: Block = (latest_models - excess @ basis.T).reshape(-1, *self._shape)
+        return clipped_models
 
     def _to_model(self, average: Average) -> Vec:
+        """Return the task's model (d,) for an ``average``. A classifier is refitted with the average as its prior."""
         observations = self._task._observations(keeps_sparse=True)
         if observations is None or observations.family in ("gaussian", "poisson"):
             return self.rows.to_model(average.slopes)
-        # As in discriminant analysis, log odds are the regression's scores over the share of variance that it leaves.
-        explainable = self.rows.squares / (self.rows.dof * self._shape[1])
-        sharpening = np.clip(explainable / average.error, 1, _MOST_SHARPENING)
+        # As in discriminant analysis, log odds are the regression's scores over its unexplained share of variance.
+        target_var = self.rows.squares / (self.rows.dof * self._shape[1])
+        sharpening = np.clip(target_var / average.error, 1, _MOST_SHARPENING)
         link_variances = _LINK_VAR * self.rows.invert_ridge()[1] * np.square(average.centre).mean(axis=1)
         return fit_classes(observations, self.rows, average.centre, average.variances + link_variances, sharpening)

@@ -1,4 +1,4 @@
-"""Tasks that learn their common prior from each other, although some ranks are Byzantine."""
+"""The method ``empirical-bayes``, in which tasks learn a common prior together although some ranks are Byzantine."""
 
 from __future__ import annotations
 
@@ -47,52 +47,53 @@ __all__ = ["MOST_FEATURES", "EmpiricalBayes", "State", "compute_log_bayes_factor
 
 ROUNDS = 60
 STAGE = 5
-"""rounds between two updates of a rank's model and votes"""
+"""The number of rounds in a stage, between two updates of a rank's model and votes."""
 ALONE = 0.05
-"""prior probability that a task has nothing in common with the others"""
+"""The prior probability that a task has nothing in common with the others."""
 START = 0.3
-"""initial length of a direction, in lengths of a task's weights: short directions converge sooner"""
+"""The initial norm of a direction, relative to the norm of a task's weights. Short directions converge sooner."""
 LOUDEST = 10.0
-"""largest factor between the typical noise variance and a rank's own: more would drown its rows, less interpolate"""
+"""The largest factor between the typical noise variance and a rank's own. Beyond it the rank would under- or overfit.
+"""
 LARGEST_MEAN_SCALE = 1.2
 """Honest ranks rarely agree on a larger factor of the mean, which would magnify what attackers have done to it."""
 _CACHED_NUMBERS = 2**16
 """Larger arrays of all edges, and their intermediate results, do not fit into the processor's cache."""
 _ROUNDING = 1e-28
-"""share of the squared targets that rounding leaves of equal ones"""
+"""The residual sum of squares that rounding leaves if all targets are equal, relative to their sum of squares."""
 
 
 class State(NamedTuple):
     """The rank's model, its copy of the common part, and the expansion of its own likelihood."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     round: int
-    """rounds since the first message of a neighbour"""
+    """The number of rounds since the first message of a neighbour."""
     common: Block
-    """(F, 1 + r, d) mean and directions of each fold"""
+    """(F, 1 + r, d) The common part: the mean and the r directions of each of F folds."""
     ahead: Block
-    """the same, extrapolated by the last step, in the precision of messages: this is what the rank sends"""
+    """The common part, extrapolated by the last step and in the precision of messages. The rank sends this array."""
     duals: Block
-    """(k, F, 1 + r, d) the dual variable of each edge, in the coordinates of the frame"""
+    """(k, F, 1 + r, d) The dual variable of each edge, in the coordinates of the frame."""
     trust: Vec
-    """(k,) the trust in the last message of each neighbour"""
+    """(k,) The trust in the last message of each neighbour."""
     vote: Vec
-    """(8,) the hyperparameters that this rank proposes"""
+    """(8,) The hyperparameters that this rank proposes."""
     relation: Vec
-    """(8,) the hyperparameters that it has last agreed on with its neighbours"""
+    """(8,) The hyperparameters that the rank has last agreed on with its neighbours."""
     spectrum: Spectrum
     frame: Frame
     alone: Vec
-    """(d,) the local baseline"""
+    """(d,) The local baseline, which is fitted to the rank's own rows only."""
     own: Vec
-    """(8,) its first vote, from its own rows alone"""
+    """(8,) The rank's first vote, which comes from its own rows only."""
     cooperation: float
-    """posterior probability that the task is like the others"""
+    """The posterior probability that the task is like the others."""
     alone_log_gain: float = 0.0
-    """by how much the log evidence of the local baseline exceeds that of a ridge"""
+    """The amount by which the log evidence of the local baseline exceeds that of a ridge."""
     alone_dof: float = 0.0
-    """the degrees of freedom of the local baseline"""
+    """The degrees of freedom of the local baseline."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +107,7 @@ class EmpiricalBayes(Algorithm[State]):
     of a typical task's gradient, times 1.2 and the trust in that neighbour; then a proximal step on the rank's
     likelihood, with the force mean_l y_kl. A screen of its own lowers the trust in remote messages, and one that is
     given multiplies it.
-    The common part has F copies, and rank k adds its rows to all but copy k mod F. So it can judge that copy by its
+    The common part has F copies, and rank k adds its rows to all but copy k mod F. So it can evaluate that copy on its
     rows as if they were held out. Every five rounds it averages the posterior means of 45 priors around the agreed one,
     by their evidence. Its model starts as that of local:best=true, and moves towards this average as far as both the
     evidence and the exact loss of its rows allow. The posterior means of log a, log beta and kappa are its votes, which
@@ -127,8 +128,8 @@ class EmpiricalBayes(Algorithm[State]):
     500,000 parameters, and 4,000 rows or features, whichever are fewer. Each rank seals a record before round 0: a
     ridge model and its z-scores. Ranks relay records, keep those of 40 others, and renew their own twice.
     Groups of records propose common means, directions and features. A rank averages these priors, a ridge and a few
-    features of its own by the evidence of its rows. What was not sealed, such as the result of the primal-dual method,
-    which then runs only up to 128 features, can cost it a part of the gain of the sealed records.
+    features of its own by the evidence of its rows. Unsealed information, such as the result of the primal-dual method,
+    which then runs only up to 128 features, can cost a rank part of the gain of the sealed records.
 
     In a user's own loop, ``dmtl.join`` runs 'bounded-pull' under this name, and says so.
 
@@ -164,17 +165,18 @@ class EmpiricalBayes(Algorithm[State]):
             )
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return the shape of means, directions and votes."""
+        """Return the shape of a message, which holds the means, the directions and the votes."""
         return self.folds * self._count_fold_vectors(task) + self.message_votes(task), task.dim
 
     def _message_folds(self) -> int:
         return self.folds
 
     def message_votes(self, task: Task) -> int:
-        """Return the number of vectors that eight votes need."""
+        """Return the number of vectors of a message that the eight votes occupy."""
         return -(-len(WIDTHS) // task.dim)
 
     def _count_fold_vectors(self, task: Task) -> int:
+        """Return 1 + r, the number of vectors for the mean and the directions of one fold."""
         return 1 + min(self.directions, task.dim - task.intercepts)
 
     def _declare_bound(self) -> Claim:
@@ -192,10 +194,10 @@ class EmpiricalBayes(Algorithm[State]):
                 f"Give it fewer, or use 'auto' without compression."
             )
         local_model, weight_var = task.alone()
-        slopes = task.dim - task.intercepts
-        neighbours = len(view.sources)
-        common = np.zeros((self.folds, self._count_fold_vectors(task), task.dim))
-        common[:, 0, slopes:] = local_model[slopes:]
+        slope_count = task.dim - task.intercepts
+        neighbour_count = len(view.sources)
+        common_part = np.zeros((self.folds, self._count_fold_vectors(task), task.dim))
+        common_part[:, 0, slope_count:] = local_model[slope_count:]
         hyper = Hyperparameters(
             log_weight_var=log(weight_var),
             log_intercept_var=_compute_log_row_var(task),
@@ -217,14 +219,14 @@ class EmpiricalBayes(Algorithm[State]):
         return State(
             x=baseline.astype(x0.dtype),
             round=0,
-            common=common,
-            ahead=common.astype(x0.dtype),
-            duals=np.zeros((neighbours, *common.shape)),
-            trust=np.ones(neighbours),
+            common=common_part,
+            ahead=common_part.astype(x0.dtype),
+            duals=np.zeros((neighbour_count, *common_part.shape)),
+            trust=np.ones(neighbour_count),
             vote=vote,
             relation=vote,
             spectrum=spectrum,
-            frame=Frame.build(spectrum, hyper, neighbours),
+            frame=Frame.build(spectrum, hyper, neighbour_count),
             alone=baseline,
             own=vote,
             cooperation=0.0,
@@ -233,7 +235,7 @@ class EmpiricalBayes(Algorithm[State]):
         )
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
-        """Send mean and directions of each fold, and the votes."""
+        """Send the mean and the directions of each fold, and the votes."""
         d = len(state.x)
         votes = np.zeros(-(-len(WIDTHS) // d) * d, state.x.dtype, like=state.x)
         votes[: len(WIDTHS)] = state.vote
@@ -242,32 +244,37 @@ class EmpiricalBayes(Algorithm[State]):
     def acceptance(self, state: State, messages: Block) -> Vec:
         """Return the trust (k,) that this rank would have in each of ``messages`` (k, f, d) among honest ones."""
         differences, votes = _unpack(state, messages)
-        squares = compute_squared_distances(_map_edges(differences, lambda edges: _to_frame(state, differences[edges])))
-        return compute_trust(squares, 0.0, state.frame) * validate_votes(votes)
+        squared_distances = compute_squared_distances(
+            _map_edges(differences, lambda edges: _to_frame(state, differences[edges]))
+        )
+        return compute_trust(squared_distances, 0.0, state.frame) * validate_votes(votes)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take a primal-dual step on the common part; a stage begins with the votes and ends with the model."""
+        """Take a primal-dual step on the common part.
+
+        A stage begins by aggregating votes, and ends by updating the model.
+        """
         if not view.sources:
             return state
         task = cast(Likelihood, task)
         differences, votes = _unpack(state, inbox.messages)
         is_bounded = inbox.valid
-        valid = is_bounded & validate_votes(votes)
-        mix.reject(is_bounded & ~valid)
-        screen_trust = (mix.trust() * valid).astype(np.float64)
+        is_valid = is_bounded & validate_votes(votes)
+        mix.reject(is_bounded & ~is_valid)
+        screen_trust = (mix.trust() * is_valid).astype(np.float64)
         if not state.round:
-            accepted = screen_trust > 0
-            if accepted.any():
-                state = each(_initialise, state, differences[accepted], votes[accepted], task, view)
+            is_accepted = screen_trust > 0
+            if is_accepted.any():
+                state = each(_initialise, state, differences[is_accepted], votes[is_accepted], task, view)
             return state._replace(trust=screen_trust)
         round_in_stage = state.round % STAGE
         # Voting ends, because the bounded biases of ever more stages would add up without a bound.
         if not round_in_stage and state.round < ROUNDS:
-            agreed = Hyperparameters(*aggregate_votes(state.vote, votes[screen_trust * state.trust >= 0.5]))
+            agreed_hyper = Hyperparameters(*aggregate_votes(state.vote, votes[screen_trust * state.trust >= 0.5]))
             if self.hedged:
-                agreed = agreed._replace(mean_scale=each(min, agreed.mean_scale, LARGEST_MEAN_SCALE))
-            state = _adopt_hyperparameters(state, agreed, task)
-        differences[~valid] = 0
+                agreed_hyper = agreed_hyper._replace(mean_scale=each(min, agreed_hyper.mean_scale, LARGEST_MEAN_SCALE))
+            state = _adopt_hyperparameters(state, agreed_hyper, task)
+        differences[~is_valid] = 0
         fold = view.rank % self.folds
         state = _update_common_part(state, differences, screen_trust, inbox.age >= 0, task, fold, self.hedged)
         return _update_posterior(state, task, fold, self.hedged) if round_in_stage == STAGE - 1 else state
@@ -286,11 +293,11 @@ def count_features(task: Task) -> int:
 
 
 def _unpack(state: State, messages: Block) -> tuple[Block, Mat]:
-    """Return the own common part minus those of ``messages`` (k, f, d), and their votes (k, 8)."""
-    flat = messages.reshape(len(messages), -1)
+    """Return the rank's sent common part minus that of each of the ``messages`` (k, f, d), and their votes (k, 8)."""
+    flat_messages = messages.reshape(len(messages), -1)
     size = state.ahead.size
-    differences = np.subtract(state.ahead.ravel(), flat[:, :size], dtype=np.float64)
-    return differences.reshape(-1, *state.ahead.shape), flat[:, size : size + len(WIDTHS)].astype(np.float64)
+    differences = np.subtract(state.ahead.ravel(), flat_messages[:, :size], dtype=np.float64)
+    return differences.reshape(-1, *state.ahead.shape), flat_messages[:, size : size + len(WIDTHS)].astype(np.float64)
 
 
 def _to_frame(state: State, models: Block) -> Block:
@@ -301,7 +308,7 @@ def _to_frame(state: State, models: Block) -> Block:
 
 
 def _map_edges(out: Block, compute: Callable[[slice], Block]) -> Block:
-    """Return the result (k, ...) of ``compute`` for all edges; a large one is written into ``out`` edge by edge."""
+    """Return the result (k, ...) of ``compute`` for all edges. A large result is written into ``out`` edge by edge."""
     if out.size <= _CACHED_NUMBERS:
         return compute(slice(None))
     for edge in range(len(out)):
@@ -310,12 +317,12 @@ def _map_edges(out: Block, compute: Callable[[slice], Block]) -> Block:
 
 
 def _compute_log_row_var(task: Likelihood) -> float:
-    """Return the log noise variance of a typical row, in that of a row of weight 1."""
+    """Return the log noise variance of a typical row, relative to that of a row of weight 1."""
     return log(1 / task._mean_weight()) if task.has_noise else 0.0
 
 
 def _estimate_log_noise_var(task: Likelihood, local_model: Vec, weight_var: float) -> float:
-    """Return the log noise variance by a rank's own rows; the rank abstains if all its targets are equal."""
+    """Estimate the log noise variance from a rank's own rows, or return ``ABSTAIN`` if all its targets are equal."""
     if not task.has_noise:
         return 0.0
     weights = local_model[: task.dim - task.intercepts]
@@ -326,10 +333,13 @@ def _estimate_log_noise_var(task: Likelihood, local_model: Vec, weight_var: floa
 
 
 def _initialise(state: State, differences: Block, votes: Mat, task: Likelihood, view: View) -> State:
-    """Begin the first stage: intercepts vary as those of the neighbours do, and all ranks draw the same directions."""
+    """Return the state at the start of the first stage, after the first messages have arrived.
+
+    The variance of the intercepts comes from those of the neighbours, and all ranks draw the same random directions.
+    """
     hyper = Hyperparameters(*aggregate_votes(state.vote, votes))
-    slopes = task.dim - task.intercepts
-    intercept_var = _lower_median(np.square(differences[:, 0, 0, slopes:]).sum(axis=1)) / max(task.intercepts, 1)
+    slope_count = task.dim - task.intercepts
+    intercept_var = _lower_median(np.square(differences[:, 0, 0, slope_count:]).sum(axis=1)) / max(task.intercepts, 1)
     if hyper.log_noise_var == ABSTAIN:  # No rank nearby has two different targets.
         hyper = hyper._replace(log_noise_var=log(intercept_var or 1.0))
     log_ratio = log(intercept_var or 1e-300) - hyper.log_noise_var
@@ -337,11 +347,11 @@ def _initialise(state: State, differences: Block, votes: Mat, task: Likelihood, 
     state = _adopt_hyperparameters(state, hyper, task)
 
     hyper = Hyperparameters(*state.relation)
-    common = state.common.copy()
-    draws = stream(view.seed, Purpose.START, NETWORK).standard_normal((slopes, common.shape[1] - 1))
-    weights_length = np.sqrt(slopes * exp(hyper.log_weight_var + hyper.log_noise_var))
-    common[:, 1:, :slopes] = np.linalg.qr(draws).Q.T * START * weights_length
-    return state._replace(round=1, vote=state.relation, common=common, ahead=common.astype(state.x.dtype))
+    common_part = state.common.copy()
+    draws = stream(view.seed, Purpose.START, NETWORK).standard_normal((slope_count, common_part.shape[1] - 1))
+    weights_length = np.sqrt(slope_count * exp(hyper.log_weight_var + hyper.log_noise_var))
+    common_part[:, 1:, :slope_count] = np.linalg.qr(draws).Q.T * START * weights_length
+    return state._replace(round=1, vote=state.relation, common=common_part, ahead=common_part.astype(state.x.dtype))
 
 
 def _lower_median(values: Vec) -> float:
@@ -350,7 +360,7 @@ def _lower_median(values: Vec) -> float:
 
 
 def _upper_median(values: Vec) -> float:
-    """Return the upper median, so that of two neighbours the nearer one cannot have the other one distrusted."""
+    """Return the upper median, so that of two neighbours the nearer one cannot make the rank distrust the other."""
     return number(np.sort(values)[len(values) // 2]) if len(values) else 0.0
 
 
@@ -366,61 +376,63 @@ def _adopt_hyperparameters(state: State, hyper: Hyperparameters, task: Likelihoo
 
 
 def _update_common_part(
-    state: State, differences: Block, screen_trust: Vec, arrived: Mask, task: Likelihood, fold: int, is_hedged: bool
+    state: State, differences: Block, screen_trust: Vec, has_arrived: Mask, task: Likelihood, fold: int, is_hedged: bool
 ) -> State:
-    """Take one primal-dual step, which may overwrite the ``differences``."""
+    """Return the state after one primal-dual step on the common part. ``differences`` may be overwritten."""
     frame = state.frame
-    slopes = task.dim - task.intercepts
+    slope_count = task.dim - task.intercepts
     # The means without their intercepts are appended, so that one product converts everything.
-    extended = np.concatenate((state.common, state.common[:, :1]), axis=1)
-    extended[:, -1, slopes:] = 0
-    extended = _to_frame(state, extended)
-    common_in_frame = extended[:, :-1]
-    in_frame = _map_edges(differences, lambda edges: _to_frame(state, differences[edges]))
-    squares = compute_squared_distances(in_frame)
-    median = _upper_median if is_hedged else _lower_median
-    trust = compute_trust(squares, median(squares[screen_trust > 0]), frame) * screen_trust
-    # The dual of a missing message fades: a single lost one must not erase it.
-    dual_trust = np.where(arrived, trust, 1.0)
+    extended_part = np.concatenate((state.common, state.common[:, :1]), axis=1)
+    extended_part[:, -1, slope_count:] = 0
+    extended_part = _to_frame(state, extended_part)
+    common_in_frame = extended_part[:, :-1]
+    differences_in_frame = _map_edges(differences, lambda edges: _to_frame(state, differences[edges]))
+    squared_distances = compute_squared_distances(differences_in_frame)
+    compute_median = _upper_median if is_hedged else _lower_median
+    trust = compute_trust(squared_distances, compute_median(squared_distances[screen_trust > 0]), frame) * screen_trust
+    # The dual of a missing message only decays, because a single lost message must not erase it.
+    dual_trust = np.where(has_arrived, trust, 1.0)
     duals = _map_edges(
-        in_frame,
-        lambda edges: dual_step(state.duals[edges], in_frame[edges], dual_trust[edges], common_in_frame, frame),
+        differences_in_frame,
+        lambda edges: dual_step(
+            state.duals[edges], differences_in_frame[edges], dual_trust[edges], common_in_frame, frame
+        ),
     )
-    step_in_frame = primal_step(common_in_frame, extended[:, -1], duals, fold, frame)
+    step_in_frame = primal_step(common_in_frame, extended_part[:, -1], duals, fold, frame)
     step_in_frame *= 1 / frame.stretch
     step = state.spectrum.from_eigenbasis(step_in_frame)
-    step[:, 1:, slopes:] = 0
-    common = state.common + step
-    extrapolated = np.add(common, step, out=step).astype(state.x.dtype, copy=False)
-    return state._replace(round=state.round + 1, common=common, ahead=extrapolated, duals=duals, trust=trust)
+    step[:, 1:, slope_count:] = 0
+    common_part = state.common + step
+    extrapolated_part = np.add(common_part, step, out=step).astype(state.x.dtype, copy=False)
+    return state._replace(round=state.round + 1, common=common_part, ahead=extrapolated_part, duals=duals, trust=trust)
 
 
-def _clip_noise_var(log_typical: float, log_own: float) -> float:
-    """Return the typical noise variance, clipped to within a factor of the rank's own."""
-    if log_own == ABSTAIN:
-        return exp(log_typical)
-    return exp(min(max(log_typical, log_own - log(LOUDEST)), log_own + log(LOUDEST)))
+def _clip_noise_var(log_typical_var: float, log_local_var: float) -> float:
+    """Return the typical noise variance, clipped to within a factor of ``LOUDEST`` of the rank's own."""
+    if log_local_var == ABSTAIN:
+        return exp(log_typical_var)
+    return exp(min(max(log_typical_var, log_local_var - log(LOUDEST)), log_local_var + log(LOUDEST)))
 
 
 def compute_log_bayes_factor(state: State, task: Likelihood, fold: int) -> tuple[Posterior, float]:
-    """Return the posterior under the prior of a ``fold``, and its log evidence over that of learning alone."""
+    """Return the posterior under the prior of a ``fold``, and its log Bayes factor against learning alone."""
     spectrum = state.spectrum
     hyper = Hyperparameters(*state.relation)
-    local = Hyperparameters(*state.own)
-    noise_var = each(_clip_noise_var, hyper.log_noise_var, local.log_noise_var)
+    local_hyper = Hyperparameters(*state.own)
+    noise_var = each(_clip_noise_var, hyper.log_noise_var, local_hyper.log_noise_var)
     posterior = average_posteriors(spectrum, state.common[fold], hyper, task, noise_var)
-    local_factor = exp(local.log_local_var - hyper.log_weight_var)
+    local_factor = exp(local_hyper.log_local_var - hyper.log_weight_var)
     local_log_evidence = compute_local_log_evidence(spectrum, state.alone, local_factor, task, noise_var)
     return posterior, posterior.log_evidence - local_log_evidence
 
 
 def _hedge(state: State, posterior_model: Vec, cooperation: float, task: Likelihood) -> Vec:
-    """Move from the local baseline towards the posterior, as far as both the evidence and the exact loss allow."""
+    """Return a model between the local baseline and the posterior, weighted by the evidence and the exact loss."""
     hyper = Hyperparameters(*state.relation)
-    local = Hyperparameters(*state.own)
+    local_hyper = Hyperparameters(*state.own)
     if task.has_noise:  # The vote counts for a single row, so that a false one cannot excuse a bad fit.
-        typical_noise_var = each(_clip_noise_var, hyper.log_noise_var, local.log_noise_var)
-        noise_var = ((task.training_rows - 1) * exp(local.log_noise_var) + typical_noise_var) / task.training_rows
+        typical_noise_var = each(_clip_noise_var, hyper.log_noise_var, local_hyper.log_noise_var)
+        noise_var = ((task.training_rows - 1) * exp(local_hyper.log_noise_var) + typical_noise_var) / task.training_rows
     else:
         noise_var = 1.0
         posterior_model = each(backtrack, state.spectrum, posterior_model, task)
@@ -431,10 +443,10 @@ def _hedge(state: State, posterior_model: Vec, cooperation: float, task: Likelih
 
 
 def _update_posterior(state: State, task: Likelihood, fold: int, is_hedged: bool) -> State:
-    """Update model and vote, with the fold that has never seen this rank's rows."""
+    """Update the model and the vote from the ``fold`` that has never seen this rank's rows."""
     spectrum = state.spectrum
     hyper = Hyperparameters(*state.relation)
-    local = Hyperparameters(*state.own)
+    local_hyper = Hyperparameters(*state.own)
     posterior, log_bayes_factor = compute_log_bayes_factor(state, task, fold)
     log_odds_alone = state.alone_log_gain - log_bayes_factor + log(ALONE / (1 - ALONE))
     cooperation = number(np.exp(-np.logaddexp(0.0, log_odds_alone)))
@@ -445,7 +457,7 @@ def _update_posterior(state: State, task: Likelihood, fold: int, is_hedged: bool
         if not task.has_noise:  # The expansion is exact for least squares only.
             model = each(backtrack, spectrum, model, task)
 
-    vote = posterior.vote._replace(log_noise_var=log(posterior.noise_var), log_local_var=local.log_local_var)
+    vote = posterior.vote._replace(log_noise_var=log(posterior.noise_var), log_local_var=local_hyper.log_local_var)
     vote = add_information(vote, spectrum, hyper.log_weight_var)
-    vote = each(clip_hyperparameters, vote, local, task.dim, task.has_noise)
+    vote = each(clip_hyperparameters, vote, local_hyper, task.dim, task.has_noise)
     return state._replace(x=model.astype(state.x.dtype), vote=np.array(vote, like=model), cooperation=cooperation)

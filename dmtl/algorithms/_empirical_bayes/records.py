@@ -1,8 +1,9 @@
 """The records that ranks relay: a model and the z-scores of the features, sealed or signed by their author.
 
-A record is a ``Letter`` as a vector of single precision: origin + 1, edition, 64 numbers whose low bytes are the
-signature and whose high bytes the nonce, the slopes, the z-scores. The author of edition 0 had seen no other record.
-That of a later edition may know all earlier ones.
+A record is a ``Letter`` encoded as a single-precision vector. It holds, in this order, the author's rank plus 1, the
+edition, 64 numbers whose low bytes are the signature and whose high bytes the nonce, the slopes and the z-scores. An
+edition is one of the successive versions of a rank's record. Edition 0 is sealed by a hash before its author has seen
+any other record. A later edition is signed, and its author may know all earlier ones.
 """
 
 from __future__ import annotations
@@ -31,16 +32,16 @@ __all__ = [
 
 EDITIONS = 3
 SLOTS = 3
-"""records in a message"""
+"""The number of records in a message."""
 MOST_ORIGINS = 41
-"""A rank keeps the records of itself and of the first 40 ranks that it hears of."""
+"""A rank keeps its own records and those of the first 40 other authors that reach it."""
 HEADER = 2 + SIGNATURE_BYTES
 _LARGEST = 1e10
-"""With larger numbers, a record could make the message of an honest relay too long to be valid."""
+"""With larger entries, a record could raise the norm of an honest relay's message above the valid limit."""
 
 
 def count_numbers(task: Task) -> int:
-    """Return the length of a record."""
+    """Return the length of a record of this ``task``, including its header."""
     return HEADER + task.dim + task.dim // max(task.intercepts, 1)
 
 
@@ -48,12 +49,12 @@ class FormerSeals(Seals):
     """The seals of a run of format 6, whose stored records were hashed without a nonce and signed without the run."""
 
     def accept(self, announcements: Sequence[bytes]) -> None:
-        """Keep the announcements of all ranks."""
+        """Keep the announcements of all ranks, and leave the identity of the run out of the signatures."""
         super().accept(announcements)
         self._run = b""
 
     def is_authentic(self, letter: Letter) -> bool:
-        """Ignore the signature that first records had."""
+        """Return whether a letter is authentic, ignoring the signature that first records had in format 6."""
         return super().is_authentic(letter if letter.pass_number else letter._replace(signature=b""))
 
     def _digest(self, letter: Letter) -> bytes:
@@ -62,7 +63,7 @@ class FormerSeals(Seals):
 
 
 def write_payload(task: Task, slopes: Vec, z_scores: Vec) -> bytes:
-    """Return the payload of a letter."""
+    """Encode ``slopes`` and ``z_scores`` as the payload of a letter, clipped and in single precision."""
     numbers = np.zeros(count_numbers(task) - HEADER)
     numbers[: len(slopes)] = slopes
     numbers[task.dim :][: len(z_scores)] = z_scores
@@ -70,15 +71,15 @@ def write_payload(task: Task, slopes: Vec, z_scores: Vec) -> bytes:
 
 
 def write_record(letter: Letter) -> Vec:
-    """Return the record of a letter."""
-    proof = np.frombuffer(letter.signature, np.uint8).astype(np.float32)
-    proof[:HASH_BYTES] += 256.0 * np.frombuffer(letter.nonce, np.uint8)
-    parts = ([letter.origin + 1, letter.pass_number], proof, np.frombuffer(letter.payload, "<f4"))
+    """Encode a letter as a record, a single-precision vector."""
+    signature_and_nonce = np.frombuffer(letter.signature, np.uint8).astype(np.float32)
+    signature_and_nonce[:HASH_BYTES] += 256.0 * np.frombuffer(letter.nonce, np.uint8)
+    parts = ([letter.origin + 1, letter.pass_number], signature_and_nonce, np.frombuffer(letter.payload, "<f4"))
     return np.concatenate(parts, dtype=np.float32)
 
 
 def read_letter(record: Vec) -> Letter | None:
-    """Return the unchecked letter in a record, or None if no letter has that record."""
+    """Decode a record into a letter whose authenticity is unchecked, or return None if it encodes no letter."""
     if not np.abs(record).max() <= _LARGEST:
         return None
     nonce, signature = (part.astype(np.uint8).tobytes() for part in np.divmod(record[2:HEADER].astype(np.int64), 256))
@@ -90,12 +91,12 @@ def read_letter(record: Vec) -> Letter | None:
 class Store(NamedTuple):
     """The first and the latest record of each origin, in the order of their arrival.
 
-    A second version of the latest is kept and relayed too, as the proof that its author equivocates.
+    A second version of the latest record is kept and relayed too, as the proof that its author equivocates.
     """
 
     records: Mat
     sent: NDArray[np.int64]
-    """how often each has been relayed"""
+    """The number of times that each record has been relayed."""
 
     @property
     def origins(self) -> NDArray[np.int64]:
@@ -103,44 +104,46 @@ class Store(NamedTuple):
         return self.records[:, 0].astype(np.int64) - 1
 
     def choose(self) -> NDArray[np.intp]:
-        """Return the records for the next message: those that have been sent least often."""
+        """Return the indices of the records for the next message, which are those that have been sent least often."""
         return np.argsort(self.sent, kind="stable")[:SLOTS]
 
     def count_message(self) -> Store:
-        """Return the store after that message."""
+        """Return the store in which the records of the next message count as sent once more."""
         return self._replace(sent=self.sent + np.bincount(self.choose(), minlength=len(self.sent)))
 
     def pair(self, without: int) -> tuple[Mat, Mat]:
-        """Return the first and the latest record by ascending origin, ``without`` one and the proven liars."""
+        """Return the first and the latest records by ascending origin, without one origin and proven equivocators."""
         rows_by_origin = [
             np.flatnonzero(self.origins == origin) for origin in np.unique(self.origins) if origin != without
         ]
-        first, latest = ([int(rows[end]) for rows in rows_by_origin if len(rows) <= 2] for end in (0, -1))
-        return self.records[first], self.records[latest]
+        first_rows, latest_rows = ([int(rows[end]) for rows in rows_by_origin if len(rows) <= 2] for end in (0, -1))
+        return self.records[first_rows], self.records[latest_rows]
 
     def add(self, candidates: list[Vec], seals: Seals) -> Store:
-        """Return the store with those ``candidates`` that are new and authentic."""
+        """Return the store after adding those ``candidates`` that are new and authentic."""
         records = list(self.records)
-        sent = self.sent.tolist()
+        send_counts = self.sent.tolist()
         rows_by_origin: dict[float, list[int]] = {}
         for row, origin in enumerate(self.records[:, 0].tolist()):
             rows_by_origin.setdefault(origin, []).append(row)
         has_changed = False
         for candidate in candidates:
             origin, edition = candidate[:2].tolist()
-            held = rows_by_origin.get(origin, [])
+            origin_rows = rows_by_origin.get(origin, [])
             row = len(records)
-            if not held:
+            if not origin_rows:
                 is_new = not edition and len(rows_by_origin) < MOST_ORIGINS
-            elif edition == records[held[-1]][1]:
-                can_prove = len(held) == 2 and not isinstance(seals, FormerSeals)
-                is_new = can_prove and not np.array_equal(candidate[HEADER:], records[held[-1]][HEADER:])
+            elif edition == records[origin_rows[-1]][1]:
+                can_prove_equivocation = len(origin_rows) == 2 and not isinstance(seals, FormerSeals)
+                is_new = can_prove_equivocation and not np.array_equal(
+                    candidate[HEADER:], records[origin_rows[-1]][HEADER:]
+                )
             else:
-                is_new = len(held) <= 2 and records[held[-1]][1] < edition < EDITIONS
-                row = held[1] if len(held) == 2 else row
+                is_new = len(origin_rows) <= 2 and records[origin_rows[-1]][1] < edition < EDITIONS
+                row = origin_rows[1] if len(origin_rows) == 2 else row
             if is_new and (letter := read_letter(candidate)) and seals.is_authentic(letter):
-                rows_by_origin[origin] = sorted({*held, row})
+                rows_by_origin[origin] = sorted({*origin_rows, row})
                 records[row : row + 1] = [candidate.astype(np.float32)]
-                sent[row : row + 1] = [0]
+                send_counts[row : row + 1] = [0]
                 has_changed = True
-        return Store(np.array(records), np.array(sent, np.int64)) if has_changed else self
+        return Store(np.array(records), np.array(send_counts, np.int64)) if has_changed else self

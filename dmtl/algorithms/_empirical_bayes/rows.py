@@ -1,7 +1,7 @@
 """A task's rows as a least-squares problem without an intercept, whose matrices have the size of the rows.
 
 Classes and counts enter by their working responses. A task with more rows than features is first reduced to one row
-for each feature. Axes: m rows of the task, n rows of the problem, p features, c free scores of a row.
+for each feature. Shapes count m rows of the task, n rows of the problem, p features and c free scores of a row.
 """
 
 from __future__ import annotations
@@ -24,42 +24,46 @@ from dmtl.data.sparse import compressed, gram, is_sparse, moments
 __all__ = ["Rows", "fit_classes", "read_rows"]
 
 RIDGE = 0.15
-"""ridge of a record, over what is new in a row: weak, because others average the noise away and not the bias"""
+"""A record's ridge, relative to a row's unexplained variance. It is weak, as averaging removes noise but not bias."""
 _LEAST_NOISE_VARS = {"bernoulli": 0.2, "categorical": 0.2, "poisson": 1.0}
-"""Working responses have ties, which would pass for targets without noise. Those of classes have the variance 1."""
+"""Floors for working responses, whose ties would pass for noiseless targets. Those of classes have the variance 1."""
 _FEW_ROWS = 4
 _CHUNK = 512
-"""columns that are made dense at a time"""
+"""The number of columns that are made dense at a time."""
 
 
 class Rows(NamedTuple):
-    """The problem y = left x w + noise; ``left`` weights and centres the rows, so that a sparse ``x`` stays sparse."""
+    """The regression problem y = left x w + noise.
+
+    The matrix ``left`` weights and centres the rows, so that a sparse ``x`` stays sparse.
+    """
 
     x: Any
     """(n, p)"""
     left: Mat | None
-    """(n, n); None for a dense ``x``, which has been multiplied by it"""
+    """(n, n) The weighting and centring matrix, or None for a dense ``x``, which is already multiplied by it."""
     y: Mat
     """(n, c)"""
     outside: float
-    """sum of the squared targets that no model explains, which the reduction has taken out of ``y``"""
+    """The sum of squares that no model can explain, which the reduction to fewer rows has removed from ``y``."""
     dof: int
-    """rows of the task, less one for an intercept"""
+    """The number of rows of the task, minus one if it has an intercept."""
     power: Vec
-    """(p,) mean square of each centred column"""
+    """(p,) The mean square of each centred column."""
     is_dense: Mask
-    """(p,) whether a column varies in more than a few rows, so that a single outlying target cannot select it"""
+    """(p,) Whether a column varies in more than a few rows, so that a single outlying target cannot select it."""
     damping: Vec
-    """(p,) relative prior variances of a ridge, with which no other column counts more than a typical dense one"""
+    """(p,) The relative prior variances of a ridge, with which no sparse column counts more than a typical dense one.
+    """
     mean_x: Vec
     mean_y: Vec
     total_weight: float
     to_scores: Mat
-    """(c, scores of the task) with orthonormal rows"""
+    """(c, scores of the task) The map from the free scores to the task's scores. Its rows are orthonormal."""
     has_intercept: bool
     least_noise_var: float
     repeats: float
-    """rows for each observation of the target; a feature that only tells groups apart fits all their rows"""
+    """The rows per independent observation of the target. A feature that only identifies groups fits all their rows."""
 
     @property
     def squares(self) -> float:
@@ -68,17 +72,17 @@ class Rows(NamedTuple):
 
     @property
     def is_informative(self) -> bool:
-        """Whether the rows can tell one model from another."""
+        """Whether the rows can distinguish between models."""
         return self.dof >= 2 and self.squares > 0 and bool(self.power.any())
 
-    def estimate_noise(self, squares: Mat) -> tuple[Mat, Mat]:
+    def estimate_noise(self, residual_squares: Mat) -> tuple[Mat, Mat]:
         """Return the noise variances for these sums of squared residuals, and the log likelihoods with them."""
         count = self.dof * self.y.shape[1]
-        variances = np.maximum(squares / count, self.least_noise_var)
-        return variances, -(count * np.log(variances) + squares / variances) / 2
+        variances = np.maximum(residual_squares / count, self.least_noise_var)
+        return variances, -(count * np.log(variances) + residual_squares / variances) / 2
 
     def predict(self, slopes: Mat, columns: NDArray[np.intp] | None = None) -> Mat:
-        """Return the scores (n, r) of ``slopes`` (p, r), or of those (k, r) of some ``columns``."""
+        """Return the scores (n, r) of r vectors of ``slopes`` (p, r), or of slopes (k, r) on k ``columns``."""
         return self._centre(self.x @ slopes if columns is None else self._select(columns) @ slopes)
 
     def _centre(self, scores: Mat) -> Mat:
@@ -86,39 +90,41 @@ class Rows(NamedTuple):
 
     def _select(self, columns: NDArray[np.intp]) -> Any:
         """Return some columns of ``x``, without a copy if they are all."""
-        is_whole = len(columns) == len(self.power) and (np.diff(columns) == 1).all()
-        return self.x if is_whole else self.x[:, columns]
+        has_all_columns = len(columns) == len(self.power) and (np.diff(columns) == 1).all()
+        return self.x if has_all_columns else self.x[:, columns]
 
     def _compute_kernel(self, x: Any) -> Mat:
-        """Return the products (n, n) of the weighted and centred rows of ``x`` (n, k)."""
+        """Return the Gram matrix (n, n) of the weighted and centred rows of ``x`` (n, k)."""
         kernel: Mat = x @ x.T if self.left is None else self.left @ (x @ x.T).toarray() @ self.left.T
         return kernel
 
     def correlate(self, residuals: Mat) -> Mat:
-        """Return the products (p, r) of the columns with ``residuals`` (n, r)."""
-        if self.left is None:  # For so few residuals, products with vectors take half the time of one of matrices.
+        """Return the inner products (p, r) of the columns with ``residuals`` (n, r)."""
+        if self.left is None:  # For few residuals, vector products take half the time of a matrix product.
             products: Mat = (residuals.T.copy()[:, None] @ self.x)[:, 0].T
         else:
             products = self.x.T @ (self.left.T @ residuals)
         return products
 
     def take(self, columns: NDArray[np.intp]) -> Mat:
-        """Return some columns (n, k), dense."""
-        part = self.x[:, columns]
-        return self._centre(part.toarray() if is_sparse(part) else part)
+        """Return k weighted and centred ``columns`` as a dense matrix (n, k)."""
+        submatrix = self.x[:, columns]
+        return self._centre(submatrix.toarray() if is_sparse(submatrix) else submatrix)
 
     def decompose(self, columns: NDArray[np.intp], variances: Vec) -> tuple[Vec, Mat]:
         """Return eigenvalues (r,) and eigenvectors (n, r) of X diag(variances) X', for these ``columns`` of X."""
         if len(columns) < len(self.y):
-            vectors, roots, _ = np.linalg.svd(self.take(columns) * np.sqrt(variances), full_matrices=False)
-            return roots**2, vectors
-        values, vectors = np.linalg.eigh(self._compute_kernel(self._select(columns) * np.sqrt(variances)))
-        return np.maximum(values, 0), vectors
+            eigenvectors, singular_values, _ = np.linalg.svd(
+                self.take(columns) * np.sqrt(variances), full_matrices=False
+            )
+            return singular_values**2, eigenvectors
+        eigenvalues, eigenvectors = np.linalg.eigh(self._compute_kernel(self._select(columns) * np.sqrt(variances)))
+        return np.maximum(eigenvalues, 0), eigenvectors
 
     def explain(self, columns: NDArray[np.intp], variances: Vec, spreads: Vec) -> tuple[Vec, Vec]:
         """Return y'(I - M^-1)y and log det M, for M = I + s X diag(variances) X' and each s of the ``spreads``.
 
-        X are these ``columns``. A tridiagonal form serves all spreads, in a fifth of the time of ``decompose``.
+        X consists of these ``columns``. A tridiagonal form serves all spreads, in a fifth of the time of ``decompose``.
         """
         if len(columns) < len(self.y):
             x = self.take(columns) * np.sqrt(variances)
@@ -134,34 +140,34 @@ class Rows(NamedTuple):
         row_squares = self.power @ self.damping
         ridge = RIDGE * row_squares
         inverse = np.linalg.inv(kernel + ridge * np.eye(len(kernel)))
-        # Generalised cross-validation gives the variance that is left to a new row.
-        unexplained = self.dof / (np.trace(inverse) + (self.dof - len(kernel)) / ridge) - ridge
+        # Generalised cross-validation gives the variance of a new row that the other rows leave unexplained.
+        unexplained_var = self.dof / (np.trace(inverse) + (self.dof - len(kernel)) / ridge) - ridge
         rows_per_feature = min(self.dof / len(self.power), 1.0)
         # Where a few common factors make the rows long, a ridge of that size would hide all other directions.
-        ridge = RIDGE * max(unexplained, rows_per_feature * row_squares)
+        ridge = RIDGE * max(unexplained_var, rows_per_feature * row_squares)
         inverse = np.linalg.inv(kernel + ridge * np.eye(len(kernel)))
-        return inverse, max(1 - unexplained / row_squares, rows_per_feature / 2)
+        return inverse, max(1 - unexplained_var / row_squares, rows_per_feature / 2)
 
     def estimate_slopes(self, residuals: Mat) -> Vec:
-        """Return the slopes (p c,) of that ridge for ``residuals`` (n, c), lengthened to undo its shrinkage."""
-        inverse, recovered = self.invert_ridge()
-        slopes: Mat = self.damping[:, None] * self.correlate(inverse @ residuals) / recovered
+        """Return the slopes (p c,) of a ridge regression on ``residuals`` (n, c), scaled up to undo its shrinkage."""
+        inverse, recovered_share = self.invert_ridge()
+        slopes: Mat = self.damping[:, None] * self.correlate(inverse @ residuals) / recovered_share
         return slopes.ravel()
 
     def compute_z_scores(self, relevance: Vec | float = 1.0) -> Vec:
-        """Return the size (p,) of each feature's weight over its standard error, up to a factor.
+        """Return the z-scores (p,), the size of each feature's weight over its standard error, up to a common factor.
 
-        Each feature in turn is free, and the others have a ridge whose prior variances follow their ``relevance``.
-        So a feature's own relevance does not raise its z-score.
+        Each feature in turn is unpenalised, and the others have a ridge whose prior variances follow their
+        ``relevance``. So a feature's own relevance does not raise its z-score.
         """
-        prior = self.damping * relevance
-        inverse = self._replace(damping=prior).invert_ridge()[0]
+        prior_variances = self.damping * relevance
+        inverse = self._replace(damping=prior_variances).invert_ridge()[0]
         variances = np.ones(len(self.power))
-        seen = np.flatnonzero(self.power)
-        for start in range(0, len(seen), _CHUNK):
-            columns = self.take(seen[start : start + _CHUNK])
-            variances[seen[start : start + _CHUNK]] = np.vecdot(columns.T, columns.T @ inverse)
-        variances[seen] *= np.maximum(1 - prior * variances, ROUNDING)[seen]
+        varying_columns = np.flatnonzero(self.power)
+        for start in range(0, len(varying_columns), _CHUNK):
+            columns = self.take(varying_columns[start : start + _CHUNK])
+            variances[varying_columns[start : start + _CHUNK]] = np.vecdot(columns.T, columns.T @ inverse)
+        variances[varying_columns] *= np.maximum(1 - prior_variances * variances, ROUNDING)[varying_columns]
         z: Vec = np.linalg.norm(self.correlate(inverse @ self.y), axis=1) / np.sqrt(variances) * (self.power > 0)
         return z
 
@@ -173,121 +179,139 @@ class Rows(NamedTuple):
 
     def measure(self, change: Vec) -> float:
         """Estimate the mean squared change of a new row's scores by a ``change`` (d,) of the model, in units of y."""
-        parts = change.reshape(-1, self.to_scores.shape[1]) @ self.to_scores.T
-        slopes = parts[: len(self.power)]
-        level = self.mean_x @ slopes + parts[len(self.power) :].sum(axis=0)
+        coefficients = change.reshape(-1, self.to_scores.shape[1]) @ self.to_scores.T
+        slopes = coefficients[: len(self.power)]
+        mean_score_change = self.mean_x @ slopes + coefficients[len(self.power) :].sum(axis=0)
         # Where the rows do not span the features, the columns are taken to be independent.
-        unspanned = 1 - self.invert_ridge()[1] if self.power.any() else 0.0
-        seen = np.square(self.predict(slopes)).sum() + self.total_weight * level @ level
-        return float(seen / (self.dof + self.has_intercept) + unspanned * self.power @ np.vecdot(slopes, slopes))
+        unspanned_share = 1 - self.invert_ridge()[1] if self.power.any() else 0.0
+        observed_squares = (
+            np.square(self.predict(slopes)).sum() + self.total_weight * mean_score_change @ mean_score_change
+        )
+        return float(
+            observed_squares / (self.dof + self.has_intercept)
+            + unspanned_share * self.power @ np.vecdot(slopes, slopes)
+        )
 
 
 def _solve_shifted(matrix: Mat, vectors: Mat, factors: Vec) -> tuple[Vec, Vec]:
     """Return tr(V'M^-1 V) and log det M for M = I + s ``matrix`` and each s of the ``factors``; V are ``vectors``."""
     if len(matrix) > 1:
-        reflectors, diagonal, beside, scales, _ = dsytrd(matrix.T, lower=True, lwork=32 * len(matrix))
-        rotated = vectors.copy()
-        rotated[1:] = dormqr("L", "T", reflectors[1:, :-1], scales, vectors[1:], lwork=vectors.shape[1])[0]
-        # The systems of all factors are the blocks of one.
+        reflectors, diagonal, off_diagonal, scales, _ = dsytrd(matrix.T, lower=True, lwork=32 * len(matrix))
+        rotated_vectors = vectors.copy()
+        rotated_vectors[1:] = dormqr("L", "T", reflectors[1:, :-1], scales, vectors[1:], lwork=vectors.shape[1])[0]
+        # The systems of all factors are solved as the blocks of one tridiagonal system.
         diagonals = 1 + np.outer(factors, diagonal).ravel()
-        couplings = np.outer(factors, np.append(beside, 0.0)).ravel()[:-1]
-        pivots, _, solved, failure = dptsv(diagonals, couplings, np.tile(rotated, (len(factors), 1)))
-        if not failure:
-            products = solved.reshape(len(factors), -1) @ rotated.ravel()
+        couplings = np.outer(factors, np.append(off_diagonal, 0.0)).ravel()[:-1]
+        pivots, _, solutions, error_code = dptsv(diagonals, couplings, np.tile(rotated_vectors, (len(factors), 1)))
+        if not error_code:
+            products = solutions.reshape(len(factors), -1) @ rotated_vectors.ravel()
             return products, np.log(pivots).reshape(len(factors), -1).sum(axis=1)
-    values, axes = np.linalg.eigh(matrix)
-    stretches = 1 + np.outer(factors, np.maximum(values, 0))
-    return 1 / stretches @ np.square(axes.T @ vectors).sum(axis=1), np.log(stretches).sum(axis=1)
+    eigenvalues, eigenvectors = np.linalg.eigh(matrix)
+    shifted_eigenvalues = 1 + np.outer(factors, np.maximum(eigenvalues, 0))
+    return 1 / shifted_eigenvalues @ np.square(eigenvectors.T @ vectors).sum(axis=1), np.log(shifted_eigenvalues).sum(
+        axis=1
+    )
 
 
 def read_rows(task: Likelihood, local_model: Vec, counts_repeats: bool = True) -> Rows:
-    """Return the problem of a task; counts are linearised at its ``local_model`` (d,)."""
+    """Build the least-squares problem of a task. Counts are linearised at its ``local_model`` (d,)."""
     observations = task._observations(keeps_sparse=True)
     assert observations is not None
     has_intercept = bool(task.intercepts)
     x = observations.x[:, :-1] if has_intercept else observations.x
     y, weights, to_scores = _linearise(observations, local_model)
-    shares = has_intercept * weights / weights.sum()
-    mean_x = x.T @ shares
-    mean_y = shares @ y
-    roots = np.sqrt(weights)[:, None]
-    y = (y - mean_y) * roots * (np.ptp(y) > 0 or not has_intercept)
+    weight_shares = has_intercept * weights / weights.sum()
+    mean_x = x.T @ weight_shares
+    mean_y = weight_shares @ y
+    weight_roots = np.sqrt(weights)[:, None]
+    y = (y - mean_y) * weight_roots * (np.ptp(y) > 0 or not has_intercept)
     dof = len(y) - has_intercept
-    varies = moments(x)[1] > 0 if has_intercept else True
+    is_varying = moments(x)[1] > 0 if has_intercept else True
     offset = mean_x * is_sparse(x)
     x = compressed(x).tocsc().astype(np.float64, copy=False) if is_sparse(x) else x - mean_x
     entry_squares = x * x
     squares = entry_squares.T @ weights
     effective_rows = squares**2 / np.maximum((entry_squares * entry_squares).T @ weights**2, 1e-300)
-    squares = np.maximum(squares - weights.sum() * offset**2, 0) * varies
+    squares = np.maximum(squares - weights.sum() * offset**2, 0) * is_varying
     is_dense = (squares > 0) & (effective_rows >= min(_FEW_ROWS, len(y) / 6))
-    least_noise = _LEAST_NOISE_VARS.get(observations.family, ROUNDING * float(np.vdot(y, y)) / max(dof, 1))
+    min_noise_var = _LEAST_NOISE_VARS.get(observations.family, ROUNDING * float(np.vdot(y, y)) / max(dof, 1))
     means = mean_x, mean_y, float(weights.sum())
     damping = _compute_damping(squares, is_dense)
     repeats = observations.repeats if counts_repeats else 1.0
-    common = (dof, squares / max(dof, 1), is_dense, damping, *means, to_scores, has_intercept, least_noise, repeats)
+    common_fields = (
+        dof,
+        squares / max(dof, 1),
+        is_dense,
+        damping,
+        *means,
+        to_scores,
+        has_intercept,
+        min_noise_var,
+        repeats,
+    )
     if len(y) <= len(squares):
         if not is_sparse(x):
-            return Rows(np.asfortranarray(roots * x), None, y, 0.0, *common)
-        return Rows(x, roots * (np.eye(len(y)) - shares), y, 0.0, *common)
+            return Rows(np.asfortranarray(weight_roots * x), None, y, 0.0, *common_fields)
+        return Rows(x, weight_roots * (np.eye(len(y)) - weight_shares), y, 0.0, *common_fields)
     lengths = np.sqrt(squares)
-    to_unit = np.divide(1, lengths, out=np.zeros(len(lengths)), where=lengths > 0)
+    inverse_lengths = np.divide(1, lengths, out=np.zeros(len(lengths)), where=lengths > 0)
     products = gram(x, weights) - weights.sum() * np.outer(offset, offset)
-    values, vectors = np.linalg.eigh(products * np.outer(to_unit, to_unit))
-    is_kept = values > ROUNDING * len(values)
-    axes = vectors.T[is_kept]
-    deviations = np.sqrt(values[is_kept])[:, None]
-    reduced_y = axes * to_unit @ (x.T @ (roots * y)) / deviations
-    outside = max(np.vdot(y, y) - np.vdot(reduced_y, reduced_y), ROUNDING * np.vdot(y, y))
-    return Rows(deviations * axes * lengths, None, reduced_y, float(outside), *common)
+    eigenvalues, eigenvectors = np.linalg.eigh(products * np.outer(inverse_lengths, inverse_lengths))
+    is_kept = eigenvalues > ROUNDING * len(eigenvalues)
+    axes = eigenvectors.T[is_kept]
+    deviations = np.sqrt(eigenvalues[is_kept])[:, None]
+    reduced_y = axes * inverse_lengths @ (x.T @ (weight_roots * y)) / deviations
+    removed_squares = max(np.vdot(y, y) - np.vdot(reduced_y, reduced_y), ROUNDING * np.vdot(y, y))
+    return Rows(deviations * axes * lengths, None, reduced_y, float(removed_squares), *common_fields)
 
 
 def _compute_damping(squares: Vec, is_dense: Mask) -> Vec:
-    """Return the factors (p,) that cut the ``squares`` of the columns that are not dense at the median of the dense.
+    """Return the factors (p,) that cap the sums of ``squares`` of the sparse columns at the median of the dense ones.
 
-    The agreed scale is that of a typical task. On it, a feature that is rarely large, such as a pixel at the edge, can
-    be a thousand in one row, and a ridge would explain that row by this feature alone.
+    The features are on the scale of a typical task. On that scale, a feature that is rarely large, such as a pixel at
+    the edge, can be a thousand in one row, and a ridge would explain that row by this feature alone.
     """
     if not is_dense.any():
         return np.ones(len(squares))
-    typical = np.median(squares[is_dense])
-    return np.where(is_dense, 1.0, typical / np.maximum(squares, typical))
+    median_squares = np.median(squares[is_dense])
+    return np.where(is_dense, 1.0, median_squares / np.maximum(squares, median_squares))
 
 
 def _linearise(observations: Observations, local_model: Vec) -> tuple[Mat, Vec, Mat]:
     """Return working responses (m, c), their weights (m,), and the map from these c scores to those of the task.
 
-    Classes are linearised at their frequencies: a model of a wide task separates its rows, which then say nothing.
+    Classes are linearised at their frequencies, because a model of a wide task separates its rows, which would then
+    carry no information.
     """
     y = observations.y
     if observations.family == "gaussian":
         return y[:, None], observations.weights, np.eye(1)
     if observations.family == "poisson":
         scores = observations.x @ local_model
-        expected = np.maximum(np.exp(scores + observations.offsets), ROUNDING)
-        weights = observations.weights * expected / (1 + observations.dispersion * expected)
-        return (scores + y / expected - 1)[:, None], weights, np.eye(1)
+        expected_counts = np.maximum(np.exp(scores + observations.offsets), ROUNDING)
+        weights = observations.weights * expected_counts / (1 + observations.dispersion * expected_counts)
+        return (scores + y / expected_counts - 1)[:, None], weights, np.eye(1)
     is_binary = observations.family == "bernoulli"
-    classes = 2 if is_binary else len(local_model) // observations.x.shape[1]
-    indicators = np.eye(classes)[y.astype(np.intp)]
-    shares = (observations.weights @ indicators + 1 / classes) / (observations.weights.sum() + 1)
-    curvature = (1 - shares @ shares) / (2 if is_binary else classes - 1)
-    responses = (indicators - shares) / curvature
+    class_count = 2 if is_binary else len(local_model) // observations.x.shape[1]
+    indicators = np.eye(class_count)[y.astype(np.intp)]
+    frequencies = (observations.weights @ indicators + 1 / class_count) / (observations.weights.sum() + 1)
+    curvature = (1 - frequencies @ frequencies) / (2 if is_binary else class_count - 1)
+    responses = (indicators - frequencies) / curvature
     if is_binary:
         return responses[:, 1:], curvature * observations.weights, np.eye(1)
-    return responses @ helmert(classes).T, curvature * observations.weights, helmert(classes)
+    return responses @ helmert(class_count).T, curvature * observations.weights, helmert(class_count)
 
 
-def _estimate_levels(scores: Mat, members: Mat) -> Vec:
+def _estimate_levels(scores: Mat, weighted_indicators: Mat) -> Vec:
     """Return the intercepts of discriminant analysis for centred ``scores`` and weighted indicators (m, classes)."""
-    sizes = members.sum(axis=0) + 1 / members.shape[1]
-    discriminants = scores - scores @ sizes[:, None] / sizes.sum()
-    levels: Vec = np.log(sizes) - (members * discriminants).sum(axis=0) / sizes / 2
-    return levels
+    class_sizes = weighted_indicators.sum(axis=0) + 1 / weighted_indicators.shape[1]
+    discriminants = scores - scores @ class_sizes[:, None] / class_sizes.sum()
+    intercepts: Vec = np.log(class_sizes) - (weighted_indicators * discriminants).sum(axis=0) / class_sizes / 2
+    return intercepts
 
 
 def fit_classes(observations: Observations, rows: Rows, mean: Mat, variances: Vec, sharpening: float) -> Vec:
-    """Return the most probable model (d,) of classes, for slopes with this prior ``mean`` (p, c) and ``variances``.
+    """Return the most probable classifier (d,), for slopes with this prior ``mean`` (p, c) and these ``variances``.
 
     The whole prior is stretched by ``sharpening``. Separable rows leave the intercept to its prior, which must not be
     centred at 0: with steep slopes and a rare class, the average row lies far from the boundary.
@@ -299,19 +323,27 @@ def fit_classes(observations: Observations, rows: Rows, mean: Mat, variances: Ve
     deviations = sharpening * np.sqrt(np.append(variances, np.full(int(rows.has_intercept), LEVEL_VAR)))[:, None]
     start = np.vstack((sharpening * mean, np.zeros((int(rows.has_intercept), mean.shape[1]))))
     if rows.has_intercept:
-        levels = _estimate_levels((observations.x @ start - centres @ start) @ to_classes, weights * indicators)
-        start[-1] = np.diff(levels) if observations.family == "bernoulli" else to_classes @ levels
+        intercepts = _estimate_levels((observations.x @ start - centres @ start) @ to_classes, weights * indicators)
+        start[-1] = np.diff(intercepts) if observations.family == "bernoulli" else to_classes @ intercepts
 
-    def to_parameters(standardised: Vec) -> Mat:
-        parameters: Mat = start + deviations * standardised.reshape(start.shape)
+    def to_parameters(standard_coordinates: Vec) -> Mat:
+        parameters: Mat = start + deviations * standard_coordinates.reshape(start.shape)
         parameters[-1] -= centres @ parameters
         return parameters
 
-    def evaluate(standardised: Vec) -> tuple[float, Vec]:
-        logs = log_softmax(observations.x @ to_parameters(standardised) @ to_classes, axis=1)
-        residuals = weights * (np.exp(logs) - indicators) @ to_classes.T
+    def compute_loss_and_gradient(standard_coordinates: Vec) -> tuple[float, Vec]:
+        log_probabilities = log_softmax(observations.x @ to_parameters(standard_coordinates) @ to_classes, axis=1)
+        residuals = weights * (np.exp(log_probabilities) - indicators) @ to_classes.T
         gradient = deviations * (observations.x.T @ residuals - np.outer(centres, residuals.sum(axis=0)))
-        return standardised @ standardised / 2 - np.vdot(weights * indicators, logs), standardised + gradient.ravel()
+        return standard_coordinates @ standard_coordinates / 2 - np.vdot(
+            weights * indicators, log_probabilities
+        ), standard_coordinates + gradient.ravel()
 
-    best = minimize(evaluate, np.zeros(start.size), jac=True, method="L-BFGS-B", options={"ftol": 1e-7, "maxiter": 500})
-    return (to_parameters(best.x) @ rows.to_scores).ravel()
+    optimum = minimize(
+        compute_loss_and_gradient,
+        np.zeros(start.size),
+        jac=True,
+        method="L-BFGS-B",
+        options={"ftol": 1e-7, "maxiter": 500},
+    )
+    return (to_parameters(optimum.x) @ rows.to_scores).ravel()

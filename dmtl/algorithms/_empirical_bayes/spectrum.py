@@ -1,10 +1,11 @@
-"""A task's likelihood to second order, in a basis in which it is diagonal.
+"""The second-order expansion of a task's likelihood, in a basis in which its Hessian is diagonal.
 
 Theory of operation
 -------------------
-The Hessian of a task with m rows of q features has the rank m at most. Where the rows are fewer, one reflection takes
-their span to the last m slopes. Only these and the intercept need eigenvectors, and all other coordinates have the
-eigenvalue 0. So time and memory grow linearly with q. The span depends neither on the model nor on the prior.
+The Hessian of a task with m rows of q features has the rank m at most. Where the rows are fewer, one reflection maps
+their span to the coordinates of the last m slopes. Only these and the intercept need eigenvectors, and all other
+coordinates have the eigenvalue 0. So time and memory grow linearly with q. The span depends neither on the model nor on
+the prior.
 
 The field names of ``Spectrum`` are stored in checkpoints.
 """
@@ -30,28 +31,28 @@ _MANY_FEATURES = 200
 """With more features, one large product is so much faster than one for each vector that it is worth a copy, and the
 span of the rows is worth a reflection."""
 _MOST_ROWS = 2 / 3
-"""rows for each feature, up to which a reflection saves more than it costs"""
+"""The number of rows per feature up to which a reflection saves more time than it costs."""
 
 
 class Spectrum(NamedTuple):
     """A task's negative log-likelihood to second order, in a basis where it is diagonal and the prior is N(., I)."""
 
     at: Vec
-    """(d,) the model around which it is expanded"""
+    """(d,) The model around which the negative log-likelihood is expanded."""
     misfit: float
-    """its value there"""
+    """The negative log-likelihood at that model."""
     slope: Vec
-    """(d,) its gradient there, in the eigenbasis"""
+    """(d,) The gradient at that model, in the eigenbasis."""
     values: Vec
-    """(d,) the eigenvalues of its Hessian"""
+    """(d,) The eigenvalues of the Hessian."""
     scale: Vec
-    """(d,) the prior standard deviation of each parameter"""
+    """(d,) The prior standard deviation of each parameter."""
     features: Mat
-    """(s, s) eigenvectors, one per column, of the last s reflected features; s = q without a reflector"""
+    """(s, s) The eigenvectors, as columns, for the last s reflected features. Without a reflector, s is q."""
     scores: Mat
-    """(c, c) the same; the eigenvectors of the Hessian are the Kronecker product of those of features and scores"""
+    """(c, c) The eigenvectors for the scores. Those of the Hessian are their Kronecker product with ``features``."""
     reflector: Mat | None = None
-    """(q, m) Z, for which the reflection I - ZZ' takes the span of the rows to the last m slopes"""
+    """(q, m) The matrix Z for which the reflection I - ZZ' maps the span of the rows to the last m slopes."""
 
     @classmethod
     def expand(cls, task: Likelihood, w: Vec, hyper: Hyperparameters, reflector: Mat | None = None) -> Spectrum:
@@ -61,17 +62,17 @@ class Spectrum(NamedTuple):
         else:
             gradient, feature_hessian, score_hessian, reflector = each(_expand_in_span, task, w, reflector)
         q = len(w) // len(score_hessian)
-        outside = q - len(feature_hessian)
+        null_count = q - len(feature_hessian)
         scale = np.full(q, exp(hyper.log_weight_var / 2), like=w)
         scale[q - bool(task.intercepts) :] = exp(hyper.log_intercept_var / 2)
-        features = np.linalg.eigh(feature_hessian * np.outer(scale[outside:], scale[outside:]))
-        scores = np.linalg.eigh(score_hessian)
+        feature_eigen = np.linalg.eigh(feature_hessian * np.outer(scale[null_count:], scale[null_count:]))
+        score_eigen = np.linalg.eigh(score_hessian)
         feature_values = np.zeros(q, like=w)
-        feature_values[outside:] = np.maximum(features.eigenvalues, 0)
-        values = np.outer(feature_values, np.maximum(scores.eigenvalues, 0)).ravel()
+        feature_values[null_count:] = np.maximum(feature_eigen.eigenvalues, 0)
+        eigenvalues = np.outer(feature_values, np.maximum(score_eigen.eigenvalues, 0)).ravel()
         scale = np.repeat(scale, len(score_hessian))
-        axes = features.eigenvectors, scores.eigenvectors, reflector
-        spectrum = cls(w, task.misfit(w), gradient, values, scale, *axes)
+        axes = feature_eigen.eigenvectors, score_eigen.eigenvectors, reflector
+        spectrum = cls(w, task.misfit(w), gradient, eigenvalues, scale, *axes)
         return spectrum._replace(slope=spectrum.to_eigenbasis(gradient * scale**2))
 
     def match_checkpoint(self, read_field: Callable[[str], Any]) -> Spectrum:
@@ -84,10 +85,10 @@ class Spectrum(NamedTuple):
     def to_eigenbasis(self, models: Mat) -> Mat:
         """Return the coordinates (..., d) of ``models`` (..., d)."""
         if self.reflector is not None:
-            by_score = self._split_scores(models * (1 / self.scale))
-            _reflect(by_score, self.reflector)
-            _rotate_last(by_score, self.features)
-            return _join_scores(by_score, self.scores).reshape(models.shape)
+            score_rows = self._split_scores(models * (1 / self.scale))
+            _reflect(score_rows, self.reflector)
+            _rotate_last(score_rows, self.features)
+            return _join_scores(score_rows, self.scores).reshape(models.shape)
         if self._has_many_vectors(models):
             return _rotate(models, self.features / self.scale[:: len(self.scores), None], self.scores)
         return _rotate(models / self.scale, self.features, self.scores)
@@ -95,34 +96,34 @@ class Spectrum(NamedTuple):
     def from_eigenbasis(self, coordinates: Mat) -> Mat:
         """Return the models (..., d) with these ``coordinates`` (..., d)."""
         if self.reflector is not None:
-            by_score = self._split_scores(coordinates.copy())
-            _rotate_last(by_score, self.features.T)
-            _reflect(by_score, self.reflector)
-            standardised = _join_scores(by_score, self.scores.T).reshape(coordinates.shape)
-            standardised *= self.scale
-            return standardised
+            score_rows = self._split_scores(coordinates.copy())
+            _rotate_last(score_rows, self.features.T)
+            _reflect(score_rows, self.reflector)
+            restored_models = _join_scores(score_rows, self.scores.T).reshape(coordinates.shape)
+            restored_models *= self.scale
+            return restored_models
         if self._has_many_vectors(coordinates):
             return _rotate(coordinates, self.features.T * self.scale[:: len(self.scores)], self.scores.T.copy())
         models: Mat = _rotate(coordinates, self.features.T, self.scores.T) * self.scale
         return models
 
-    def convert_from(self, other: Spectrum, coordinates: Mat) -> Mat:
-        """Return the coordinates (..., d) of the models that have these ``coordinates`` in an ``other`` eigenbasis."""
+    def convert_from(self, source: Spectrum, coordinates: Mat) -> Mat:
+        """Convert ``coordinates`` (..., d) from the eigenbasis of the ``source`` spectrum to that of this one."""
         if (
             self.reflector is None
-            or other.reflector is None
-            or not each(np.array_equal, self.reflector, other.reflector)
+            or source.reflector is None
+            or not each(np.array_equal, self.reflector, source.reflector)
         ):
-            return self.to_eigenbasis(other.from_eigenbasis(coordinates))
+            return self.to_eigenbasis(source.from_eigenbasis(coordinates))
         # All slopes have one scale, so the two reflections cancel.
-        ratios = (other.scale / self.scale)[:: len(self.scores)]
-        outside = len(ratios) - len(self.features)
-        by_score = self._split_scores(coordinates * ratios[0])
-        _rotate_last(by_score, other.features.T * (ratios[outside:] / ratios[0]) @ self.features)
-        return _join_scores(by_score, other.scores.T @ self.scores).reshape(coordinates.shape)
+        ratios = (source.scale / self.scale)[:: len(self.scores)]
+        null_count = len(ratios) - len(self.features)
+        score_rows = self._split_scores(coordinates * ratios[0])
+        _rotate_last(score_rows, source.features.T * (ratios[null_count:] / ratios[0]) @ self.features)
+        return _join_scores(score_rows, source.scores.T @ self.scores).reshape(coordinates.shape)
 
     def _split_scores(self, vectors: Mat) -> Mat:
-        """Return the rows (n c, q) of each score in n ``vectors``, with which they may share their memory."""
+        """Reshape n ``vectors`` into one row for each score, (n c, q). The result may share their memory."""
         c = len(self.scores)
         q = len(self.scale) // c
         return vectors.reshape(-1, q, c).mT.reshape(-1, q)
@@ -133,13 +134,13 @@ class Spectrum(NamedTuple):
 
     @property
     def information(self) -> Vec:
-        """(d,) in [0, 1): the Fisher information on the prior's mean, once the task's own model is integrated out."""
+        """The Fisher information (d,) on the prior's mean, in [0, 1), once the task's own model is integrated out."""
         information: Vec = self.values / (1 + self.values)
         return information
 
 
 def find_reflector(task: Likelihood) -> Mat | None:
-    """Return the reflector (q, m) of a task's m rows; None unless it has many features and clearly fewer rows."""
+    """Return the reflector (q, m) of a task's m rows, or None unless it has many features and clearly fewer rows."""
     rows = task._observations(keeps_sparse=True)
     if rows is None or rows.x.shape[1] <= _MANY_FEATURES or not 0 < len(rows.y) <= _MOST_ROWS * rows.x.shape[1]:
         return None
@@ -153,42 +154,42 @@ def _build_reflector(rows: Observations, has_intercept: bool, width: int) -> Mat
     orthogonal, with the squared lengths 2 (1 + S), and the reflection along them exchanges UW and -EP.
     """
     x: Any = rows.x
-    slopes = x.shape[1] - has_intercept
-    spanning = np.zeros((slopes, width))
-    spanning[:, : len(rows.y)] = (x.toarray() if is_sparse(x) else x).T[:slopes]
-    basis = np.linalg.qr(spanning).Q
-    left, cosines, right = np.linalg.svd(basis[-width:])
+    slope_count = x.shape[1] - has_intercept
+    spanning_vectors = np.zeros((slope_count, width))
+    spanning_vectors[:, : len(rows.y)] = (x.toarray() if is_sparse(x) else x).T[:slope_count]
+    basis = np.linalg.qr(spanning_vectors).Q
+    left_vectors, cosines, right_vectors = np.linalg.svd(basis[-width:])
     reflector = np.zeros((x.shape[1], width))
-    reflector[:slopes] = basis @ right.T
-    reflector[slopes - width : slopes] += left
+    reflector[:slope_count] = basis @ right_vectors.T
+    reflector[slope_count - width : slope_count] += left_vectors
     reflector /= np.sqrt(1 + cosines)
     return reflector
 
 
 def _expand_in_span(task: Likelihood, w: Vec, reflector: Mat) -> tuple[Vec, Mat, Mat, Mat]:
-    """Return the gradient, the Hessian's factors of the last reflected features and of the scores, and the reflector.
+    """Return the gradient, the Hessian's factors for the last reflected features and for the scores, and the reflector.
 
-    That is a new one if the rows have changed, as those of a stream do.
+    The reflector is rebuilt if the rows have left its span, as those of a stream do.
     """
     rows = task._observations(keeps_sparse=True)
     assert rows is not None
     has_intercept = bool(task.intercepts)
     width = reflector.shape[1]
-    reflected = _reflect_rows(rows.x, reflector, has_intercept)
+    reflected_rows = _reflect_rows(rows.x, reflector, has_intercept)
     squares = np.square(entries(rows.x)).sum()
-    if squares - np.square(reflected).sum() > ROUNDING * squares:
+    if squares - np.square(reflected_rows).sum() > ROUNDING * squares:
         reflector = _build_reflector(rows, has_intercept, max(width, len(rows.y)))
-        reflected = _reflect_rows(rows.x, reflector, has_intercept)
-    gradient, weights, scores = task._expand_by_rows(w)
-    return gradient, gram(reflected, weights), scores, reflector
+        reflected_rows = _reflect_rows(rows.x, reflector, has_intercept)
+    gradient, weights, score_hessian = task._expand_by_rows(w)
+    return gradient, gram(reflected_rows, weights), score_hessian, reflector
 
 
 def _reflect_rows(x: Any, reflector: Mat, has_intercept: bool) -> Mat:
-    """Return the last features of the reflected rows ``x`` (m, q); the others are 0 for rows within the span."""
-    first = len(reflector) - reflector.shape[1] - has_intercept
-    last_features = x[:, first:].toarray() if is_sparse(x) else x[:, first:]
-    reflected: Mat = last_features - x @ reflector @ reflector[first:].T
-    return reflected
+    """Return the last columns of the reflected rows ``x`` (m, q). The other columns are 0 for rows within the span."""
+    first_column = len(reflector) - reflector.shape[1] - has_intercept
+    last_features = x[:, first_column:].toarray() if is_sparse(x) else x[:, first_column:]
+    reflected_rows: Mat = last_features - x @ reflector @ reflector[first_column:].T
+    return reflected_rows
 
 
 def _reflect(vectors: Mat, reflector: Mat) -> None:
@@ -201,9 +202,9 @@ def _rotate_last(vectors: Mat, rotation: Mat) -> None:
     vectors[:, -len(rotation) :] = vectors[:, -len(rotation) :] @ rotation
 
 
-def _join_scores(by_score: Mat, scores: Mat) -> Mat:
-    """Return the rows (n c, q) of each score as n vectors of the shape (q, c), times the matrix ``scores`` (c, c)."""
-    return by_score if len(scores) == 1 else by_score.reshape(-1, len(scores), by_score.shape[1]).mT @ scores
+def _join_scores(score_rows: Mat, scores: Mat) -> Mat:
+    """Undo ``_split_scores``, and multiply each of the n resulting matrices (q, c) by ``scores`` (c, c)."""
+    return score_rows if len(scores) == 1 else score_rows.reshape(-1, len(scores), score_rows.shape[1]).mT @ scores
 
 
 def _rotate(vectors: Mat, features: Mat, scores: Mat) -> Mat:
@@ -212,7 +213,7 @@ def _rotate(vectors: Mat, features: Mat, scores: Mat) -> Mat:
     c = len(scores)
     if c == 1:
         return (vectors.reshape(-1, q) @ features).reshape(vectors.shape)
-    by_score: Mat = vectors.reshape(-1, q, c).mT
+    score_rows: Mat = vectors.reshape(-1, q, c).mT
     if q > _MANY_FEATURES:
-        by_score = by_score.reshape(-1, q)
-    return ((by_score @ features).reshape(-1, c, q).mT @ scores).reshape(vectors.shape)
+        score_rows = score_rows.reshape(-1, q)
+    return ((score_rows @ features).reshape(-1, c, q).mT @ scores).reshape(vectors.shape)
