@@ -1,4 +1,4 @@
-"""A bounded pull towards the median of the neighbours that learn the same thing."""
+"""The method ``median-pull``: a bounded step towards the median of the neighbours that learn a similar task."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 __all__ = ["MedianPull", "State", "choose_epsilon", "compute_gains", "weigh_gains"]
 
 ADAM_STEP = 0.001
-"""The default of Kingma and Ba."""
+"""The default step size of Adam, as in Kingma and Ba."""
 _HUGE = 1e100
 
 
 class State(NamedTuple):
-    """The model before and after the last training, and what the rank knows of its neighbours."""
+    """The model before and after the last local training, and the rank's statistics of its neighbours."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     psi: Vec
-    """(d,) the trained model: sent"""
+    """(d,) The model after local training, which the rank sends."""
     probes: tuple[Probe, ...]
-    """one for each block"""
+    """The statistics of each block of the model."""
     trust: Vec
-    """(k,) the mean over the blocks of the last round's trust"""
+    """(k,) The trust in each neighbour in the last round, averaged over the blocks."""
     moments: Moments
     record: Record | None = None
-    """None without trust_majority"""
+    """The history of the neighbours' losses, or None if trust_majority is unset or the caller does the training."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,35 +51,36 @@ class MedianPull(Algorithm[State]):
     for 100 rounds unless --rounds says otherwise.
     Update in round t, psi_k being x_k after local training: a_k+ = a_k + psi_k - x_k;
     x_k+ = psi_k + clip(s min(1, 2 / sqrt(t)) median{0, g_kl (psi_l - psi_k)}, r_k), coordinate by coordinate.
-    The agreement c_kl is the cosine between a_k, less half of the rank's past pulls, and what neighbour l has moved
-    since the start, both centred in runs of 16 coordinates, and averaged over the rounds with the weights 1 / t. The
+    The agreement c_kl is the cosine between a_k, less half of the rank's past pulls, and the displacement of neighbour
+    l since the start, both centred in runs of 16 coordinates, and averaged over the rounds with the weights 1 / t. The
     trust g_kl rises from 0 at c_kl = 0.12 to 1 at 0.22, and that of a screen multiplies it. A rank moves only where
     most of its neighbours agree with it, so sites whose labels conflict learn alone. The radius r_k is the root mean
     square of 2 a_k / t, and at most four times that of the last update. Blocks of 524,287 parameters have their own c
     and r, measured on 8,192 of them.
     Byzantine ranks: whatever neighbours send, a round moves no parameter by more than r_k. If they are at most half of
-    the neighbours, each median lies between 0 and honest values. Within these they choose, which costs a part of the
-    gain and lets a backdoor in. Weights of edges and of sites are not used.
+    the neighbours, each median lies between 0 and honest values. Within that range they choose the result, which costs
+    a part of the gain and lets a backdoor in. Weights of edges and of sites are not used.
     With held-out rows the rank also distrusts neighbours and shortens the pull as 'bounded-pull' does.
     With checks=true a neighbour has no vote if its model changes 1.4 times as fast as both the rank's and the median
-    one, or if it does not lack what the rank has learnt. An attacker that knows these checks can pass them. Without
-    hold_out, r_k is then at most 1.5 last updates, a neighbour that trains much more slowly votes for staying, and
-    held-out rows weigh each pull against staying.
+    one, or if its model already contains the rank's own updates, as a copy would. An attacker that knows these checks
+    can pass them. Without hold_out, r_k is then at most 1.5 last updates, a neighbour that trains much more slowly
+    votes for staying, and held-out rows weigh each pull against staying.
     With either value of trust_majority, Adam's epsilon after n steps is at least 2 n l2 times the step size, so that
     the ridge does not erase what neighbours have taught. With checks=true as well, the pull fades as 15 / t, but only
     to a fifth, and is clipped at 2.5 r_k. It is then projected, so that it undoes at most the share t / 200 of the last
     update, taken between a fifth and 1; the bound then holds for its root mean square. From round 200 on, the weights
-    in c_kl are 200 / t^2. A neighbour that has far more of the rank's learning than a third of them have votes for
-    staying, and the rank itself has one such vote for every four neighbours. All vote for staying while the least of
-    their losses on each of the rank's rows has fallen much less than its own, with all classes weighted equally. A
-    neighbour has no vote if its model has become worse on those of these rows that it had learnt by itself at first.
-    If that is most neighbours, the rank is pulled back towards its start, and then learns alone. Held-out rows shorten
-    a pull if they speak against it (true), or unless they speak for it (false). A pulled model counts only after the
-    next local training. In a loop of your own dmtl sees no training rows, and the model is the pulled one.
+    in c_kl are 200 / t^2. A neighbour votes for staying if its model contains far more of the rank's updates than a
+    third of the neighbours' models do, and the rank itself has one such vote for every four neighbours. All vote for
+    staying while the least of their losses on each of the rank's rows has fallen much less than its own, with all
+    classes weighted equally. A neighbour has no vote if its model has become worse on those of these rows that it had
+    learnt by itself at first. If this applies to most neighbours, the rank is pulled back towards its start, and then
+    learns alone. Held-out rows shorten a pull if they speak against it (true), or unless they speak for it (false). A
+    pulled model counts only after the next local training. In a loop of your own dmtl sees no training rows, and the
+    model is the pulled one.
     With hold_out the network that the rank sends is not trained on that share of its rows, or on those of --held-out if
-    there are any. These compare it with a network that hears nobody. The model is a mean of the first, as far as it is
-    better, and of a third that learns alone on all rows. That costs about twice the training. Without trust_majority
-    the pull is then a mean of clipped differences, and the held-out rows ignore groups and classes.
+    there are any. These compare it with a network that receives no messages. The model is a mean of the first, as far
+    as it is better, and of a third that learns alone on all rows. That costs about twice the training. Without
+    trust_majority the pull is then a mean of clipped differences, and the held-out rows ignore groups and classes.
     For 'mlp' and 'torch', 'auto' sets strength=1, checks=true, step_size and trust_majority; with false also
     hold_out=0.2.
 
@@ -130,15 +131,17 @@ class MedianPull(Algorithm[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, and train once."""
         state = self.make_state(x0, len(view.sources))
-        trained, moments = self.train(x0, state.moments, task, view, 0)
-        return state._replace(psi=trained, moments=moments)
+        trained_model, moments = self.train(x0, state.moments, task, view, 0)
+        return state._replace(psi=trained_model, moments=moments)
 
     def make_state(self, x0: Vec, neighbours: int) -> State:
         """Return the state at ``x0``, before any training."""
-        projects = self.trust_majority is not None
-        record = Record.at_start(neighbours, x0, self.lasting) if projects and self.steps else None
+        is_projected = self.trust_majority is not None
+        record = Record.at_start(neighbours, x0, self.lasting) if is_projected and self.steps else None
         blocks = split_into_blocks(len(x0))
-        probes = tuple(Probe.at_start(x0[block], neighbours, self.checks, projects, self.lasting) for block in blocks)
+        probes = tuple(
+            Probe.at_start(x0[block], neighbours, self.checks, is_projected, self.lasting) for block in blocks
+        )
         return State(x0, x0, probes, np.ones(neighbours), Moments(np.zeros_like(x0), np.zeros_like(x0), 0), record)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -146,64 +149,75 @@ class MedianPull(Algorithm[State]):
         return (state.psi,)
 
     def metrics(self, state: State, view: View) -> dict[str, Any]:
-        """Return the trust in each neighbour, and with trust_majority how far the rank has followed them."""
+        """Return the trust in each neighbour and, with trust_majority, the metrics of the rank's ``Record``."""
         return {"trust": state.trust, **(state.record.report() if state.record and self.strength else {})}
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Move towards the median, then train for the next round."""
-        moved = self.move(state, inbox, mix, view, task, getattr(task, "_sample_losses", None))
-        trained, moments = self.train(moved.x, moved.moments, task, view, 1)
-        return moved._replace(x=self.choose_model(state.psi, moved.x, trained), psi=trained, moments=moments)
+        pulled_state = self.move(state, inbox, mix, view, task, getattr(task, "_sample_losses", None))
+        trained_model, moments = self.train(pulled_state.x, pulled_state.moments, task, view, 1)
+        return pulled_state._replace(
+            x=self.choose_model(state.psi, pulled_state.x, trained_model), psi=trained_model, moments=moments
+        )
 
     def choose_model(self, sent: Vec, pulled: Vec, trained: Vec) -> Vec:
-        """Return the rank's model. A projected pull can spoil the fit to its rows until it has trained."""
+        """Return the ``trained`` model if a projected pull has moved the ``sent`` one, or else the ``pulled`` one.
+
+        A projected pull can spoil the fit to the rank's rows until the next local training.
+        """
         return trained if self.trust_majority is not None and (pulled != sent).any() else pulled
 
     def move(
         self, state: State, inbox: Inbox, mix: Mix, view: View, judge: Task | None, losses: Callable[[Mat], Mat] | None
     ) -> State:
-        """Pull ``psi``. The held-out rows of ``judge`` weigh the pull, and ``losses`` are those on training rows."""
+        """Return the state whose model is ``psi`` pulled towards the median of the neighbours.
+
+        The held-out rows of the task ``judge`` decide how much of the pull is applied. ``losses`` maps models (m, d) to
+        their losses on a sample of the training rows.
+        """
         psi = state.psi
-        others = inbox.messages[:, 0]
-        present = inbox.valid & (view.weights[1:] > 0)
-        allowed: Vec = (mix.trust() * present).astype(np.float64)
-        if judge and judge.held_out_rows and allowed.any():
-            allowed = drop_harmful(psi, others, allowed, judge)
+        neighbour_models = inbox.messages[:, 0]
+        is_present = inbox.valid & (view.weights[1:] > 0)
+        screen_trust: Vec = (mix.trust() * is_present).astype(np.float64)
+        if judge and judge.held_out_rows and screen_trust.any():
+            screen_trust = drop_harmful(psi, neighbour_models, screen_trust, judge)
         blocks = split_into_blocks(len(psi))
         pairs = zip(blocks, state.probes, strict=True)
-        probes = [probe.observe(psi[block], others[:, block], present) for block, probe in pairs]
+        probes = [probe.observe(psi[block], neighbour_models[:, block], is_present) for block, probe in pairs]
         record = state.record
-        voters = present
+        is_voter = is_present
         if record and record.start is not None and losses and self.strength:
             if not record.unit:
                 record = record.observe_start(losses(record.start[None])[0])
             if not record.misled_rounds:
                 # Unrelated neighbours are never refuted, so that they keep their votes for staying.
-                scored = present & np.any([probe.agreement > UNRELATED for probe in probes], axis=0)
-                record = record.observe(losses(np.vstack([psi, others[scored]])), scored, present)
-            allowed *= record.has_related_neighbours
-            voters = present & ~record.refuted & (not record.misled_rounds)
+                is_scored = is_present & np.any([probe.agreement > UNRELATED for probe in probes], axis=0)
+                record = record.observe(losses(np.vstack([psi, neighbour_models[is_scored]])), is_scored, is_present)
+            screen_trust *= record.has_related_neighbours
+            is_voter = is_present & ~record.refuted & (not record.misled_rounds)
         pull = np.empty_like(psi)
         for block, probe in zip(blocks, probes, strict=True):
-            own = psi[block]
+            own_block = psi[block]
             if record and record.is_retreating and record.start is not None:
-                pull[block] = probe.limit_pull(own, record.start[block] - own, self.strength)
+                pull[block] = probe.limit_pull(own_block, record.start[block] - own_block, self.strength)
             else:
-                pull[block] = probe.compute_pull(own, others[:, block], voters, allowed * probe.trust, self.strength)
+                pull[block] = probe.compute_pull(
+                    own_block, neighbour_models[:, block], is_voter, screen_trust * probe.trust, self.strength
+                )
         share = self._judge_pull(psi, pull, judge, probes[0]) if judge and pull.any() else 1.0
         x = psi + share * pull
-        restarted = tuple(probe.restart(x[block]) for block, probe in zip(blocks, probes, strict=True))
-        trust = allowed * voters * np.mean([probe.trust for probe in probes], axis=0)
+        restarted_probes = tuple(probe.restart(x[block]) for block, probe in zip(blocks, probes, strict=True))
+        trust = screen_trust * is_voter * np.mean([probe.trust for probe in probes], axis=0)
         if record or probes[0].whole_start is not None:
             trust *= share * pull.any()
         if record:
-            record = record.conclude(trust, present, probes)
+            record = record.conclude(trust, is_present, probes)
             if judge and share < 1 and not record.misled_rounds:
                 record = record._replace(obstacle=Obstacle.UNCONFIRMED if judge.held_out_rows else Obstacle.NO_ROWS)
-        return state._replace(x=x, probes=restarted, trust=trust, record=record)
+        return state._replace(x=x, probes=restarted_probes, trust=trust, record=record)
 
     def _judge_pull(self, psi: Vec, pull: Vec, task: Task, probe: Probe) -> float:
-        """Return the share of a pull that the held-out rows allow, by comparing its first half with staying."""
+        """Return the share of a pull that the held-out rows support, by comparing half of it with staying."""
         needs_evidence = self.trust_majority is False
         if not task.held_out_rows:
             return float(not needs_evidence)
@@ -234,20 +248,22 @@ class MedianPull(Algorithm[State]):
 
 
 def weigh_gains(gains: Vec, noise: float = 0.0, credit: float = 1.0) -> float:
-    """Return the share of a cooperative candidate, from its ``gains`` over the rank's own one on single rows.
+    """Return the weight in [0, 1] of a cooperative model, from its ``gains`` in loss on single rows.
 
-    It is (credit + t) / 2 between 0 and 1, where t is the sum of the gains over the root of the sum of their squares,
-    less 3 / rows: two or three rows say too little to follow them far. The share falls to 0 as that root falls below
-    ``noise``.
+    The gains are measured against the rank's own model. The weight is (credit + t) / 2, clipped. Here t is the sum of
+    the gains over their Euclidean norm, minus 3 / rows, because two or three rows are too little evidence for a large
+    weight. The weight falls to 0 as that norm falls below ``noise``.
     """
     if not gains.any():
         return 0.0
-    length = hypot(*gains)
-    return float(np.clip((gains.sum() + length * (credit - 3 / len(gains))) / (2 * hypot(length, noise)), 0.0, 1.0))
+    gain_norm = hypot(*gains)
+    return float(
+        np.clip((gains.sum() + gain_norm * (credit - 3 / len(gains))) / (2 * hypot(gain_norm, noise)), 0.0, 1.0)
+    )
 
 
 def compute_gains(own_losses: Vec, other_losses: Vec) -> Vec:
-    """Return by how much the other losses are lower, as finite numbers."""
+    """Return ``own_losses`` minus ``other_losses``, both clipped to finite numbers. NaN counts as a huge loss."""
     losses = np.nan_to_num([own_losses, other_losses], nan=np.inf).clip(-_HUGE, _HUGE)
     gains: Vec = losses[0] - losses[1]
     return gains
@@ -256,8 +272,8 @@ def compute_gains(own_losses: Vec, other_losses: Vec) -> Vec:
 def choose_epsilon(method: MedianPull, task: Task, step_size: float, moments: Moments) -> float:
     """Return the epsilon of Adam with which the ridge takes at most the share 1 / (2 n) of a weight in step n.
 
-    Adam divides by the size of the gradient. Once the rank's rows are fitted, that is mostly the ridge, however
-    small. Weights that only the neighbours' rows need would then fall by a whole step in every step.
+    Adam divides by the size of the gradient. Once the rank's rows are fitted, the gradient is mostly that of the ridge,
+    however small. Weights that only the neighbours' rows need would then fall by a whole step in every step.
     """
     if method.trust_majority is None or not method.lasting:
         return EPSILON

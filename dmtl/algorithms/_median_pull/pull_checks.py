@@ -1,4 +1,8 @@
-"""Checks of whether a neighbour's models are those of a rank that trains by itself."""
+"""Checks of whether a neighbour's models are those of a rank that trains by itself.
+
+The pace is the distance that a model moves in a round. The lag of a neighbour is the rank's displacement from its start
+minus the neighbour's. An honest neighbour has not made the rank's own updates, so its lag points along them.
+"""
 
 from __future__ import annotations
 
@@ -11,80 +15,87 @@ from dmtl.core.types import Mask, Mat, Vec
 __all__ = ["MEMORY", "Checks"]
 
 MOST_PACE = 1.4
-"""How many times as fast as the rank's own model, or the median one, a neighbour's may change. One that is aimed anew
-in each round jumps."""
+"""The largest ratio of a neighbour's pace to the rank's own or the median pace, whichever is larger.
+
+An attack that is aimed anew in each round makes the model jump.
+"""
 LEAST_LAG = 0.15
-"""The least cosine between what the rank has learnt and what a neighbour's model lacks. Honest neighbours reach about
+"""The smallest cosine between the sum of the rank's updates and a neighbour's lag. Honest neighbours reach about
 0.5, and an altered copy of the rank's own model about 0."""
 LEAST_RELATIVE_LAG = 0.6
-"""The least ratio of what a neighbour's model lacks of the rank's learning to what other neighbours' models lack."""
+"""The smallest ratio of a neighbour's lag along the rank's updates to the lag of other neighbours."""
 FEWEST_PARAMETERS = 64
-"""With fewer, the standard error of a cosine is about as large as that least one, and honest neighbours would fail."""
+"""With fewer parameters, a cosine's standard error is about ``LEAST_LAG``, and honest neighbours would fail."""
 MEMORY = 0.7
 """The weight of the earlier rounds in each sum."""
 
 
 class Checks(NamedTuple):
-    """What a rank remembers for the checks, on a sample of n coordinates."""
+    """A rank's running statistics for checking the pace and the lag of k neighbours, on a sample of n coordinates."""
 
     positions: Mat
-    """(1 + k, n) how far the rank and each neighbour had moved from their starts when they were last seen"""
+    """(1 + k, n) The last seen displacement of the rank and of each neighbour from its initial model."""
     spare_pace: Vec
-    """(k,) the discounted sum of the moves that were allowed, less those that were made"""
+    """(k,) The discounted sum of the allowed distance minus the distance that each neighbour has moved."""
     spare_lag: Vec
-    """(k,) the discounted sum of the cosines, each less the least one"""
+    """(k,) The discounted sum of the margin by which the cosine of each neighbour's lag exceeds ``LEAST_LAG``."""
 
     @classmethod
     def at_start(cls, origins: Mat) -> Checks | None:
-        """Return the checks of ranks that are at their ``origins`` (1 + k, n); None for too few parameters."""
+        """Return the checks for the initial models ``origins`` (1 + k, n), or None if n is too small."""
         if origins.shape[1] < FEWEST_PARAMETERS:
             return None
         return cls(np.zeros_like(origins), np.zeros(len(origins) - 1), np.zeros(len(origins) - 1))
 
     @property
     def passed(self) -> Mask:
-        """(k,) which neighbours pass both checks."""
+        """The mask (k,) of the neighbours that pass both checks."""
         return (self.spare_pace >= 0) & (self.spare_lag > 0)
 
-    def keep_up(self, reach: float) -> Mask:
-        """Return (k,) which neighbours have come nearly as far from their starts as the rank, or to ``reach``.
+    def keep_up(self, enough_distance: float) -> Mask:
+        """Return a mask (k,) of the neighbours that have moved nearly as far as the rank, or ``enough_distance``.
 
-        A pull towards the others would mostly undo the rank's training. ``reach`` is how far it would have come at its
-        present pace: once it has little left to learn, slower neighbours no longer hold it back.
+        A pull towards slower neighbours would mostly undo the rank's training. ``enough_distance`` is the distance that
+        the rank would have covered at its present pace. So once it has little left to learn, slower neighbours no
+        longer hold it back.
         """
         distances = _compute_lengths(self.positions)
-        return np.asarray(distances[1:] >= min(distances[0] / MOST_PACE, reach))
+        return np.asarray(distances[1:] >= min(distances[0] / MOST_PACE, enough_distance))
 
-    def find_copies(self, related: Mask, learnt: Vec) -> Mask:
-        """Return (k,) the ``related`` neighbours that have much more of what the rank has ``learnt`` than others have.
+    def find_copies(self, is_related: Mask, update_sum: Vec) -> Mask:
+        """Return a mask (k,) of the related neighbours that lag much less than others along the rank's ``update_sum``.
 
-        More than a third of the neighbours, and at least two, must lack more. So the honest ones need be no majority,
-        and fewer Byzantine ones cannot raise the standard.
+        More than a third of the neighbours, and at least two, must lag more. So the honest ones need not be a majority,
+        and fewer Byzantine ones cannot raise the threshold.
         """
-        lags = _compute_lacking(self.positions) @ learnt
-        standards = np.sort(lags[related & self.keep_up(np.inf)])[: -max(len(lags) // 3, 1)]
-        return np.asarray(related & (lags < LEAST_RELATIVE_LAG * standards.max(initial=-np.inf)))
+        lags = _compute_lacking(self.positions) @ update_sum
+        reference_lags = np.sort(lags[is_related & self.keep_up(np.inf)])[: -max(len(lags) // 3, 1)]
+        return np.asarray(is_related & (lags < LEAST_RELATIVE_LAG * reference_lags.max(initial=-np.inf)))
 
     def observe(self, positions: Mat, present: Mask, learnt: Vec) -> Checks:
-        """Return the checks after a round. Of the neighbours' ``positions``, only the ``present`` ones are read."""
+        """Return the checks updated with the ``positions`` (1 + k, n) after a round.
+
+        Of the neighbours' positions, only those in the mask ``present`` are read. ``learnt`` (n,) is the sum of the
+        rank's own updates.
+        """
         is_seen = np.append(True, present)
         positions = np.where(is_seen[:, None], positions, self.positions)
         moves = _compute_lengths(positions - self.positions)
         allowed_move = MOST_PACE * max(moves[0], np.sort(moves[is_seen])[present.sum() // 2])
-        lacking = _compute_lacking(positions)
-        lengths = _compute_lengths(lacking) * float(np.linalg.norm(learnt))
-        cosines = np.divide(lacking @ learnt, lengths, out=np.full_like(lengths, LEAST_LAG), where=lengths > 0)
+        lag_vectors = _compute_lacking(positions)
+        lengths = _compute_lengths(lag_vectors) * float(np.linalg.norm(learnt))
+        cosines = np.divide(lag_vectors @ learnt, lengths, out=np.full_like(lengths, LEAST_LAG), where=lengths > 0)
         spare_pace = MEMORY * self.spare_pace + allowed_move - moves[1:]
         return Checks(positions, spare_pace, MEMORY * self.spare_lag + present * (cosines - LEAST_LAG))
 
 
 def _compute_lacking(positions: Mat) -> Mat:
-    """Return (k, n) the rank's position less that of each neighbour."""
-    # A neighbour that trains faster is ahead in what is common, so it is compared at the rank's own distance.
+    """Return the lag (k, n) of each neighbour, which is the rank's position minus the neighbour's."""
+    # A neighbour that trains faster is ahead in the common direction, so it is scaled back to the rank's own distance.
     distances = _compute_lengths(positions)
     shrinkage = np.divide(distances[0], distances, out=np.ones_like(distances), where=distances > distances[0])
-    lacking: Mat = positions[0] - shrinkage[1:, None].astype(positions.dtype) * positions[1:]
-    return lacking
+    lag_vectors: Mat = positions[0] - shrinkage[1:, None].astype(positions.dtype) * positions[1:]
+    return lag_vectors
 
 
 def _compute_lengths(rows: Mat) -> Vec:

@@ -1,12 +1,13 @@
-"""How the neighbours' models have fitted a rank's rows, and how far the rank has followed them.
+"""The history of the losses of the neighbours' models on a rank's rows, and of the rank's trust in them.
 
 Theory of operation
 -------------------
-A rank's own network fits its training rows whatever else it is taught, so its loss shows no harm. The neighbours'
-networks were not trained on these rows, and get better on them if they learn the same thing. One that has become worse
-than it once was is refuted. No neighbour is compared with another, so this needs no honest majority.
+A rank's own neural network fits its training rows whatever else it is taught, so its loss shows no harm. The
+neighbours' networks were not trained on these rows, and get better on them if they learn the same thing. A neighbour
+whose model has become worse than it once was is called refuted, and loses its vote. No neighbour is compared with
+another, so this needs no honest majority.
 
-A neighbour answers only for the rows that it has learnt by itself, which are those that its first model fits at least
+A neighbour is scored only on the rows that it has learnt by itself, which are those that its first model fits at least
 as well as the start. Under skewed labels it knows the other classes only through its own pulls. It forgets them as the
 pulls fade, and that is no sign of an attack.
 
@@ -40,11 +41,16 @@ SINGLE_PROGRESS = 0.5
 """The share of the fall of a rank's own score that its only neighbour must reach. A related task reaches 0.6 to 0.9,
 and one that only has its most frequent class in common 0.2 to 0.4."""
 JOINT_PROGRESS = 0.75
-"""The same for the best of several neighbours on each row. Related tasks reach about 1, and the others 0.4."""
+"""The share that the best of several neighbours on each row must reach. Related tasks reach about 1, and others 0.4."""
 
 
 class Obstacle(IntEnum):
-    """What chiefly keeps a rank from following its neighbours. Runs store the numbers."""
+    """The main reason why a rank does not follow its neighbours. Runs store the numbers.
+
+    ``UNHEARD`` means that no message has arrived, ``UNRELATED`` that the updates do not agree, ``IRREGULAR`` that the
+    neighbours fail the checks or send copies, and ``REFUTED`` that their models have become worse. ``UNCONFIRMED``
+    means that the held-out rows do not support the pull, and ``NO_ROWS`` that there are no such rows.
+    """
 
     UNHEARD = 0
     UNRELATED = 1
@@ -55,40 +61,44 @@ class Obstacle(IntEnum):
 
 
 class Record(NamedTuple):
-    """What a rank remembers of its k neighbours, beside the probes."""
+    """A rank's running statistics of the losses of its k neighbours' models, and of how far it has followed them."""
 
     scores: Vec
-    """(k,) the running mean of the bounded losses, which is about 1 at the start"""
+    """(k,) The running mean of each neighbour's bounded losses, which is about 1 at the start."""
     best: Vec
-    """(k,) the lowest score so far. It slowly follows the score, because honest networks overfit too."""
+    """(k,) The lowest score so far. It slowly follows the score, because honest networks overfit too."""
     refuted: Mask
     start: Vec | None = None
-    """(d,) the initial model; None in a training loop, whose rows are unknown"""
+    """(d,) The initial model, or None in a training loop, whose rows are unknown."""
     unit: float = 0.0
-    """its mean loss"""
+    """The mean loss of the initial model, which is the unit of all losses, or 0 until it is measured."""
     rounds: int = 0
     misled_rounds: int = 0
-    """the rounds until most neighbours were refuted, if the rank had followed them; otherwise 0"""
+    """The number of rounds until most neighbours were refuted, if the rank had followed them, or else 0."""
     copied_rounds: int = 0
-    """the rounds in which most neighbours have sent copies of the rank's model"""
+    """The number of rounds in which most neighbours have sent copies of the rank's model."""
     followed: float = 0.0
-    """the mean over the rounds of the median trust"""
+    """The median trust, averaged over the rounds."""
     obstacle: int = 0
-    """the ``Obstacle`` of the last round"""
+    """The ``Obstacle`` of the last round."""
     shortfall: float = 0.0
-    """the running mean of how far the best neighbours are from the progress that they must reach"""
+    """The running mean of the required progress minus the progress of the best neighbour on each row."""
     start_losses: Vec | None = None
-    """(rows,) the losses of the initial model; None if neighbours answer for all rows"""
+    """(rows,) The losses of the initial model, or None if neighbours are scored on all rows."""
     learnt_rows: Mask | None = None
-    """(k, rows) the rows for which each neighbour answers; None likewise"""
+    """(k, rows) The mask of the rows on which each neighbour is scored, or None if neighbours are scored on all rows.
+    """
 
     @classmethod
-    def at_start(cls, neighbours: int, start: Vec | None = None, selects_rows: bool = False) -> Record:
-        """Return the record before the first round."""
-        record = cls(np.ones(neighbours), np.ones(neighbours), np.zeros(neighbours, np.bool_), start)
+    def at_start(cls, neighbour_count: int, start: Vec | None = None, selects_rows: bool = False) -> Record:
+        """Return the record before the first round.
+
+        If ``selects_rows`` is true, each neighbour is scored only on the rows that it has learnt by itself.
+        """
+        record = cls(np.ones(neighbour_count), np.ones(neighbour_count), np.zeros(neighbour_count, np.bool_), start)
         if not selects_rows:
             return record
-        return record._replace(start_losses=np.zeros(0), learnt_rows=np.zeros((neighbours, 0), np.bool_))
+        return record._replace(start_losses=np.zeros(0), learnt_rows=np.zeros((neighbour_count, 0), np.bool_))
 
     @property
     def is_retreating(self) -> bool:
@@ -101,7 +111,7 @@ class Record(NamedTuple):
         return self.shortfall <= NEGLIGIBLE / 2
 
     def observe_start(self, losses: Vec) -> Record:
-        """Return the record that knows the ``losses`` (rows,) of the initial model."""
+        """Return the record updated with the ``losses`` (rows,) of the initial model."""
         record = self._replace(unit=abs(float(losses.mean())) or 1.0)
         if self.learnt_rows is None:
             return record
@@ -109,63 +119,72 @@ class Record(NamedTuple):
         return record._replace(start_losses=losses.astype(np.float64), learnt_rows=learnt_rows)
 
     def observe(self, losses: Mat, scored: Mask, present: Mask) -> Record:
-        """Return the record after a round's ``losses`` (m, rows) of the own model and the ``scored`` neighbours'."""
+        """Return the record updated with the ``losses`` (m, rows) of one round.
+
+        The first of the m models is the rank's, and the others are those of the neighbours in the mask ``scored``. The
+        mask ``present`` marks the neighbours whose messages have arrived.
+        """
         row_scores = bound_losses(losses, self.unit)
         weight = 1 - MEMORY if self.rounds else 1
         shortfall = self.shortfall
         if scored.any():
-            least_progress = JOINT_PROGRESS if present.sum() > 1 else SINGLE_PROGRESS
-            needed = least_progress * (1 - row_scores[0].mean())
-            reached = 1 - row_scores[1:].min(axis=0).mean()
-            shortfall += weight * (float(needed - reached) - shortfall)
+            min_progress_share = JOINT_PROGRESS if present.sum() > 1 else SINGLE_PROGRESS
+            required_progress = min_progress_share * (1 - row_scores[0].mean())
+            achieved_progress = 1 - row_scores[1:].min(axis=0).mean()
+            shortfall += weight * (float(required_progress - achieved_progress) - shortfall)
         learnt_rows = self._find_learnt_rows(losses[1:], scored)
         if learnt_rows is not None:
             row_scores[1:][~learnt_rows[scored]] = 1
         scores = self.scores.copy()
         scores[scored] += weight * (row_scores[1:].mean(axis=1) - scores[scored])
-        best = np.minimum(self.best + (scores - self.best) / (self.rounds + 1), scores)
-        refuted = scored & (scores > best + NEGLIGIBLE)
-        is_misled = 2 * refuted.sum() > len(refuted) and self.followed >= NEGLIGIBLE
+        best_scores = np.minimum(self.best + (scores - self.best) / (self.rounds + 1), scores)
+        is_refuted = scored & (scores > best_scores + NEGLIGIBLE)
+        is_misled = 2 * is_refuted.sum() > len(is_refuted) and self.followed >= NEGLIGIBLE
         misled_rounds = self.rounds if is_misled else 0
         return self._replace(
             scores=scores,
-            best=best,
-            refuted=refuted,
+            best=best_scores,
+            refuted=is_refuted,
             misled_rounds=misled_rounds,
             shortfall=shortfall,
             learnt_rows=learnt_rows,
         )
 
-    def conclude(self, trust: Vec, present: Mask, probes: Sequence[Probe]) -> Record:
+    def conclude(self, trust: Vec, is_present: Mask, probes: Sequence[Probe]) -> Record:
         """Return the record after a pull with this ``trust`` (k,)."""
         rounds = self.rounds + 1
         if self.misled_rounds:
             return self._replace(rounds=rounds, followed=0.0, obstacle=int(Obstacle.REFUTED))
-        passed = np.any([probe.passed for probe in probes], axis=0)
-        copies = np.all([np.zeros_like(present) if probe.copies is None else probe.copies for probe in probes], axis=0)
-        votes = trust[present & passed & ~self.refuted].tolist()
-        reasons = np.where(passed & ~copies, Obstacle.UNRELATED, Obstacle.IRREGULAR)
-        reasons[self.refuted] = Obstacle.REFUTED
-        followed = median([0.0] * probes[0].count_own_votes(len(votes)) + votes)
+        has_passed = np.any([probe.passed for probe in probes], axis=0)
+        is_copy = np.all(
+            [np.zeros_like(is_present) if probe.copies is None else probe.copies for probe in probes], axis=0
+        )
+        votes = trust[is_present & has_passed & ~self.refuted].tolist()
+        obstacles = np.where(has_passed & ~is_copy, Obstacle.UNRELATED, Obstacle.IRREGULAR)
+        obstacles[self.refuted] = Obstacle.REFUTED
+        median_trust = median([0.0] * probes[0].count_own_votes(len(votes)) + votes)
         return self._replace(
             rounds=rounds,
-            copied_rounds=self.copied_rounds + int(2 * copies.sum() > len(present)),
-            followed=self.followed + (followed - self.followed) / rounds,
-            obstacle=int(np.bincount(reasons[present], minlength=1).argmax()),
+            copied_rounds=self.copied_rounds + int(2 * is_copy.sum() > len(is_present)),
+            followed=self.followed + (median_trust - self.followed) / rounds,
+            obstacle=int(np.bincount(obstacles[is_present], minlength=1).argmax()),
         )
 
     def report(self) -> dict[str, float]:
-        """Return the metrics of a run; 'doubted' is 1 if the rank has seen signs of a false majority."""
-        doubted = self.misled_rounds > 0 or 2 * self.copied_rounds > self.rounds
-        return {"followed": self.followed, "obstacle": int(self.obstacle), "doubted": int(doubted)}
+        """Return the metrics of a run. The metric 'doubted' is 1 if the rank has seen signs of a false majority."""
+        suspects_majority = self.misled_rounds > 0 or 2 * self.copied_rounds > self.rounds
+        return {"followed": self.followed, "obstacle": int(self.obstacle), "doubted": int(suspects_majority)}
 
-    def _find_learnt_rows(self, losses: Mat, scored: Mask) -> Mask | None:
-        """Return (k, rows) the rows of each neighbour's first model that has fitted any as well as the start."""
+    def _find_learnt_rows(self, losses: Mat, is_scored: Mask) -> Mask | None:
+        """Return a mask (k, rows) of the rows that each neighbour has learnt by itself, or None if all rows count.
+
+        These rows come from the neighbour's first model that fits any row at least as well as the initial model.
+        """
         if self.learnt_rows is None or self.start_losses is None:
             return None
-        fitted = np.zeros_like(self.learnt_rows)
-        fitted[scored] = losses <= self.start_losses
-        return np.where(self.learnt_rows.any(axis=1, keepdims=True), self.learnt_rows, fitted)
+        is_fitted = np.zeros_like(self.learnt_rows)
+        is_fitted[is_scored] = losses <= self.start_losses
+        return np.where(self.learnt_rows.any(axis=1, keepdims=True), self.learnt_rows, is_fitted)
 
 
 def bound_losses(losses: Mat, unit: float) -> Mat:

@@ -1,10 +1,11 @@
-"""'median-pull' with hold_out: a rank's own rows decide how far its model follows the one that cooperates.
+"""'median-pull' with hold_out, where a rank's held-out rows decide how far its model follows the cooperative one.
 
 Theory of operation
 -------------------
-A rank trains three networks. The *cooperative* one is sent and pulled, and the *control* hears nobody. Neither is
-trained on the held-out rows, and both take the same steps on the same batches, so the difference of their losses on
-those rows measures what the neighbours have done. No echo of the rank's messages can fit rows that were never in them.
+A rank trains three neural networks. The *cooperative* one is sent and pulled, and the *control* receives no messages.
+Neither is trained on the held-out rows, and both take the same steps on the same batches, so the difference of their
+losses on those rows measures the effect of the neighbours. No echo of the rank's messages can fit rows that were never
+in them.
 
 The third network learns *alone* on all rows, and no message ever changes it. The rank's model is a weighted mean of it
 and the cooperative one. The held-out rows choose the weight anew in each round, and nothing is trained from that mean.
@@ -15,7 +16,8 @@ The burden of proof is on cooperation. Where both networks are right on all held
 attackers look the same, however much they differ on other rows. The rank then stays alone.
 
 Without trust_majority the held-out rows also help to leave out single neighbours, which discloses one bit of them for
-each neighbour and round. Without hold_out there is only the cooperative network, here for its private layers.
+each neighbour and round. Without hold_out there is only the cooperative network, and this module serves to keep its
+private layers.
 """
 
 from __future__ import annotations
@@ -47,18 +49,18 @@ from dmtl.core.types import Algorithm, Inbox, Mask, Mat, Mix, Needs, Task, Vec, 
 __all__ = ["Divisible", "ValidatedPull", "prepare_trial"]
 
 MEMORY = 0.8
-"""The weight of the earlier rounds in the slopes of the neighbours."""
+"""The weight of the earlier rounds in the running mean of the held-out loss's slope towards each neighbour."""
 SLOPE_MARGIN = 0.04
-"""How much higher than that of the best third a neighbour's slope may be. Honest slopes differ by about as much."""
+"""The margin by which a neighbour's slope may exceed that of the best third. Honest slopes differ by about as much."""
 
 
 @runtime_checkable
 class Divisible(Protocol):
-    """A task that can set some of its rows aside."""
+    """A task that can hold out some of its training rows."""
 
     @property
     def classes(self) -> int:
-        """The number of classes; 0 for numbers."""
+        """The number of classes, or 0 for a regression."""
 
     def _divide_rows(self, share: float, by_groups: bool) -> tuple[Weighted, Weighted]: ...
 
@@ -66,30 +68,31 @@ class Divisible(Protocol):
 
 
 class Network(NamedTuple):
-    """A network in training."""
+    """The parameters of a neural network in training, and Adam's moments."""
 
     w: Vec
     moments: Moments
 
 
 class State(NamedTuple):
-    """The three networks, and what the held-out rows have said."""
+    """The three neural networks of a rank, and the statistics that decide how they are pulled and combined."""
 
     x: Vec
-    """(d,) the model"""
+    """(d,) The model."""
     alone: Network
     cooperative: Network
-    """trained for the next round, as the control is"""
+    """The network that is sent and pulled. Like the control, it is already trained for the next round."""
     control: Network
     probes: tuple[Probe, ...]
     slopes: Vec
-    """(k,) the running mean of the cosine between the control's held-out gradient and the way to each neighbour"""
+    """(k,) The running mean of the cosine between the control's held-out gradient and the direction to each neighbour.
+    """
     followed: float
-    """the share of the cooperative network in the model"""
+    """The share of the cooperative network in the model."""
     trust: Vec
-    """(k,) the weight of each neighbour in the last pull"""
+    """(k,) The weight of each neighbour in the last pull."""
     psi: Vec
-    """the shared layers of the cooperative network: sent"""
+    """The shared layers of the cooperative network, which the rank sends."""
     record: Record | None = None
 
 
@@ -99,7 +102,7 @@ class ValidatedPull(Algorithm[State]):
 
     method: MedianPull
     private: tuple[str, ...] = ()
-    """names of the layers that are not sent; each of the three networks has its own"""
+    """The names of the layers that are not sent. Each of the three networks has its own copy of them."""
 
     needs = Needs.EDGEWISE
     restless = True
@@ -112,26 +115,37 @@ class ValidatedPull(Algorithm[State]):
         return 1, Shared(task, self.private, np.zeros(0)).dim if self.private else task.dim
 
     def message_task(self, state: State, task: Task) -> Task:
-        """Return the task of the shared layers, beside the private ones of the cooperative network."""
+        """Return the task of the shared layers, with the private layers fixed at those of the cooperative network."""
         if not self.private:
             return task
         return Shared(task, self.private, select_parameters(state.cooperative.w, Cut.of(task, self.private).private))
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start all networks at ``x0``, and train the cooperative one and the control once."""
-        kept = self._divide_rows(task)[0] if self.method.hold_out else task
-        start = Network(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0))
-        trained = self._train_briefly(start, kept, view, 0)
-        pull = self.method.make_state(self._select_shared(x0, task), len(view.sources))
-        sent = self._select_shared(trained.w, task)
-        return State(x0, start, trained, trained, pull.probes, 0 * pull.trust, 0.0, pull.trust, sent, pull.record)
+        training_task = self._divide_rows(task)[0] if self.method.hold_out else task
+        initial_network = Network(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0))
+        trained_network = self._train_briefly(initial_network, training_task, view, 0)
+        pull_state = self.method.make_state(self._select_shared(x0, task), len(view.sources))
+        shared_layers = self._select_shared(trained_network.w, task)
+        return State(
+            x0,
+            initial_network,
+            trained_network,
+            trained_network,
+            pull_state.probes,
+            0 * pull_state.trust,
+            0.0,
+            pull_state.trust,
+            shared_layers,
+            pull_state.record,
+        )
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the shared layers of the cooperative network."""
         return (state.psi,)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """Return the trust in each neighbour, and how far the model follows the cooperative network."""
+        """Return the trust in each neighbour, and the share of the cooperative network in the model."""
         metrics = state.record.report() if state.record and self.method.strength else {}
         if not self.method.hold_out:
             return {**metrics, "trust": state.trust}
@@ -140,24 +154,30 @@ class ValidatedPull(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Pull the cooperative network, train all three, and choose the model."""
         if not self.method.hold_out:
-            before = state.cooperative.w
+            sent_model = state.cooperative.w
             state = self._pull_to_median(state, inbox, mix, task, view)
-            trained = self._train_briefly(state.cooperative, task, view, 1)
-            model = self.method.choose_model(before, state.cooperative.w, trained.w)
-            return state._replace(x=model, cooperative=trained, psi=self._select_shared(trained.w, task))
-        alone = Network(*self.method.train(*state.alone, task, view, 0))
-        state = state._replace(x=alone.w, alone=alone, followed=0.0)
+            trained_network = self._train_briefly(state.cooperative, task, view, 1)
+            model = self.method.choose_model(sent_model, state.cooperative.w, trained_network.w)
+            return state._replace(
+                x=model, cooperative=trained_network, psi=self._select_shared(trained_network.w, task)
+            )
+        local_network = Network(*self.method.train(*state.alone, task, view, 0))
+        state = state._replace(x=local_network.w, alone=local_network, followed=0.0)
         if not self.method.strength:
             return state
-        kept, held_out = self._divide_rows(task)
+        training_task, held_out_task = self._divide_rows(task)
         if state.record:
-            state = self._pull_to_median(state, inbox, mix, kept, view)
+            state = self._pull_to_median(state, inbox, mix, training_task, view)
         else:
-            state = self._pull_to_mean(state, inbox, mix, held_out, view)
-        cooperative = self._train_briefly(state.cooperative, kept, view, 1)
-        control = self._train_briefly(state.control, kept, view, 1)
-        state = state._replace(cooperative=cooperative, control=control, psi=self._select_shared(cooperative.w, task))
-        return _follow(state, task, held_out, view)
+            state = self._pull_to_mean(state, inbox, mix, held_out_task, view)
+        cooperative_network = self._train_briefly(state.cooperative, training_task, view, 1)
+        control_network = self._train_briefly(state.control, training_task, view, 1)
+        state = state._replace(
+            cooperative=cooperative_network,
+            control=control_network,
+            psi=self._select_shared(cooperative_network.w, task),
+        )
+        return _follow(state, task, held_out_task, view)
 
     def _has_checks(self) -> bool:
         return self.method.checks
@@ -166,44 +186,58 @@ class ValidatedPull(Algorithm[State]):
         return self.method._finds_copies()
 
     def _pull_to_median(self, state: State, inbox: Inbox, mix: Mix, task: Any, view: View) -> State:
-        """Move the cooperative network by the rule of the method."""
+        """Pull the cooperative network towards the median of the neighbours, by ``MedianPull.move``."""
 
         def compute_losses(models: Mat) -> Any:
-            return task._sample_losses(np.array([self._add_private(shared, state, task) for shared in models]))
+            return task._sample_losses(
+                np.array([self._add_private(shared_layers, state, task) for shared_layers in models])
+            )
 
-        judge = None if self.method.hold_out else self.message_task(state, task)
-        pull = PullState(state.psi, state.psi, state.probes, state.trust, state.cooperative.moments, state.record)
-        pull = self.method.move(
-            pull, inbox, mix, view, judge, compute_losses if hasattr(task, "_sample_losses") else None
+        validation_task = None if self.method.hold_out else self.message_task(state, task)
+        pull_state = PullState(state.psi, state.psi, state.probes, state.trust, state.cooperative.moments, state.record)
+        pull_state = self.method.move(
+            pull_state, inbox, mix, view, validation_task, compute_losses if hasattr(task, "_sample_losses") else None
         )
-        cooperative = state.cooperative._replace(w=self._add_private(pull.x, state, task))
-        return state._replace(cooperative=cooperative, probes=pull.probes, trust=pull.trust, record=pull.record)
+        cooperative_network = state.cooperative._replace(w=self._add_private(pull_state.x, state, task))
+        return state._replace(
+            cooperative=cooperative_network, probes=pull_state.probes, trust=pull_state.trust, record=pull_state.record
+        )
 
-    def _pull_to_mean(self, state: State, inbox: Inbox, mix: Mix, held_out: Task, view: View) -> State:
-        """Move the cooperative network by the mean of its clipped differences from the neighbours that are left."""
+    def _pull_to_mean(self, state: State, inbox: Inbox, mix: Mix, held_out_task: Task, view: View) -> State:
+        """Pull the cooperative network by the mean of its clipped differences from the accepted neighbours."""
         psi = state.psi
-        others = inbox.messages[:, 0]
-        present = inbox.valid & (view.weights[1:] > 0)
-        allowed = mix.trust() * present
+        neighbour_models = inbox.messages[:, 0]
+        is_present = inbox.valid & (view.weights[1:] > 0)
+        screen_trust = mix.trust() * is_present
         blocks = split_into_blocks(len(psi))
         pairs = zip(blocks, state.probes, strict=True)
-        probes = [probe.observe(psi[block], others[:, block], present) for block, probe in pairs]
+        probes = [probe.observe(psi[block], neighbour_models[:, block], is_present) for block, probe in pairs]
         slopes = state.slopes.copy()
-        if held_out.training_rows:  # The other rows would prefer an echo, which fits them, to any honest neighbour.
-            uphill = _normalise(self._select_shared(held_out.grad(state.control.w, view.batch()), held_out))
-            for row in np.flatnonzero(present):
-                slopes[row] += (1 - MEMORY) * (_normalise(others[row] - psi) @ uphill - slopes[row])
-        trust = allowed * np.mean([probe.trust for probe in probes], axis=0)
-        voters = present & _is_gentle(slopes, trust > 0)
-        pulled = psi.copy()
+        # The training rows would prefer a copy of the rank's model, which fits them, to any honest neighbour.
+        if held_out_task.training_rows:
+            unit_gradient = _normalise(
+                self._select_shared(held_out_task.grad(state.control.w, view.batch()), held_out_task)
+            )
+            for row in np.flatnonzero(is_present):
+                slopes[row] += (1 - MEMORY) * (_normalise(neighbour_models[row] - psi) @ unit_gradient - slopes[row])
+        trust = screen_trust * np.mean([probe.trust for probe in probes], axis=0)
+        is_voter = is_present & _is_gentle(slopes, trust > 0)
+        pulled_layers = psi.copy()
         for block, probe in zip(blocks, probes, strict=True):
-            shares = self.method.strength * allowed * probe.trust
-            pulled[block] += _average_clipped(psi[block], others[:, block], shares, voters & probe.passed, probe)
-        restarted = tuple(probe.restart(pulled[block]) for block, probe in zip(blocks, probes, strict=True))
-        cooperative = state.cooperative._replace(w=self._add_private(pulled, state, held_out))
-        return state._replace(cooperative=cooperative, probes=restarted, slopes=slopes, trust=trust * voters)
+            shares = self.method.strength * screen_trust * probe.trust
+            pulled_layers[block] += _average_clipped(
+                psi[block], neighbour_models[:, block], shares, is_voter & probe.passed, probe
+            )
+        restarted_probes = tuple(
+            probe.restart(pulled_layers[block]) for block, probe in zip(blocks, probes, strict=True)
+        )
+        cooperative_network = state.cooperative._replace(w=self._add_private(pulled_layers, state, held_out_task))
+        return state._replace(
+            cooperative=cooperative_network, probes=restarted_probes, slopes=slopes, trust=trust * is_voter
+        )
 
     def _divide_rows(self, task: Task) -> tuple[Weighted, Weighted]:
+        """Return the task of the training rows and the task of the held-out rows."""
         if not isinstance(task, Divisible):
             raise CompatibilityError(
                 f"'median-pull' has hold_out={self.method.hold_out}, which needs the rows of the task 'mlp' or "
@@ -211,17 +245,18 @@ class ValidatedPull(Algorithm[State]):
             )
         return task._divide_rows(self.method.hold_out, by_groups=self.method.trust_majority is not None)
 
-    def _add_private(self, shared: Vec, state: State, task: Task) -> Vec:
+    def _add_private(self, shared_layers: Vec, state: State, task: Task) -> Vec:
+        """Return the full model that has these shared layers and the private layers of the cooperative network."""
         if not self.private:
-            return shared
+            return shared_layers
         cut = Cut.of(task, self.private)
-        return cut.whole(shared, select_parameters(state.cooperative.w, cut.private))
+        return cut.whole(shared_layers, select_parameters(state.cooperative.w, cut.private))
 
     def _select_shared(self, w: Vec, task: Task) -> Vec:
         return select_parameters(w, Cut.of(task, self.private).shared) if self.private else w
 
     def _train_briefly(self, network: Network, task: Task, view: View, round_offset: int) -> Network:
-        """Return a network after a round's training; with hold_out, after half as many steps of twice the size."""
+        """Return a network after a round of training. With hold_out it takes half as many steps of twice the size."""
         if not self.method.hold_out:
             return Network(*self.method.train(*network, task, view, round_offset))
         steps = max(self.method.steps // 2, 1)
@@ -233,59 +268,59 @@ class ValidatedPull(Algorithm[State]):
 
 
 def prepare_trial(task: Divisible, share: float, start: Vec) -> tuple[Weighted, Weighted, float]:
-    """Return the task without a share of its rows, the task of these rows, and the size of a loss at ``start``."""
-    kept, held_out = task._divide_rows(share, by_groups=True)
-    return kept, held_out, abs(float(task._sample_losses(start[None]).mean())) or 1.0
+    """Return the task without a ``share`` of its rows, the task of these rows, and the loss's size at ``start``."""
+    training_task, held_out_task = task._divide_rows(share, by_groups=True)
+    return training_task, held_out_task, abs(float(task._sample_losses(start[None]).mean())) or 1.0
 
 
-def _follow(state: State, task: Task, held_out: Weighted, view: View) -> State:
-    """Return the state with as much of the cooperative network in the model as the rows support."""
-    alone = state.alone.w
-    cooperative = state.cooperative.w
+def _follow(state: State, task: Task, held_out_task: Weighted, view: View) -> State:
+    """Return the state whose model has as large a share of the cooperative network as the held-out rows support."""
+    local_model = state.alone.w
+    cooperative_model = state.cooperative.w
     if state.record and state.trust.any():
-        obstacle = Obstacle.UNCONFIRMED if held_out.training_rows else Obstacle.NO_ROWS
+        obstacle = Obstacle.UNCONFIRMED if held_out_task.training_rows else Obstacle.NO_ROWS
         state = state._replace(record=state.record._replace(obstacle=obstacle))
-    if not (held_out.training_rows and np.isfinite(cooperative).all()):
+    if not (held_out_task.training_rows and np.isfinite(cooperative_model).all()):
         return state
     if state.record and state.record.misled_rounds:
         return state
-    has_classes = isinstance(held_out, Divisible) and held_out.classes > 0
+    has_classes = isinstance(held_out_task, Divisible) and held_out_task.classes > 0
 
-    def score(w: Vec) -> Vec:
-        losses: Vec = held_out.row_losses(w[None])[0]
+    def compute_row_scores(w: Vec) -> Vec:
+        losses: Vec = held_out_task.row_losses(w[None])[0]
         # The probability of a wrong class is bounded, so a single confident error cannot decide.
         return -np.expm1(-losses.clip(0)) if has_classes else losses
 
-    control_scores = score(state.control.w)
+    control_scores = compute_row_scores(state.control.w)
     noise = NEGLIGIBLE * max(hypot(*control_scores), float(has_classes))
-    # The benefit of the doubt needs a bounded loss, and a false majority can abuse it.
+    # A prior preference for cooperation needs a bounded loss, and a false majority can abuse it.
     credit = float(has_classes and not state.record)
-    share = weigh_gains(compute_gains(control_scores, score(cooperative)), noise, credit)
+    share = weigh_gains(compute_gains(control_scores, compute_row_scores(cooperative_model)), noise, credit)
     if not share:
         return state
-    x = (1 - share) * alone + share * cooperative
+    x = (1 - share) * local_model + share * cooperative_model
     if share < 1:  # The loss is not convex, so a mean of two networks may be worse than both.
-        loss, *losses_at_ends = (task.loss(w, view.batch()) for w in (x, alone, cooperative))
-        if not (loss <= max(losses_at_ends) and score(x).sum() <= control_scores.sum()):
+        loss, *losses_at_ends = (task.loss(w, view.batch()) for w in (x, local_model, cooperative_model))
+        if not (loss <= max(losses_at_ends) and compute_row_scores(x).sum() <= control_scores.sum()):
             return state
     return state._replace(x=x, followed=share)
 
 
-def _is_gentle(slopes: Vec, trusted: Mask) -> Mask:
-    """Return (k,) towards which neighbours the loss rises hardly more than towards the best third of the trusted."""
-    ordered = np.sort(slopes[trusted])
-    return slopes <= (ordered[(len(ordered) - 1) // 3] + SLOPE_MARGIN if len(ordered) else np.inf)
+def _is_gentle(slopes: Vec, is_trusted: Mask) -> Mask:
+    """Return a mask (k,) of the neighbours whose slope is hardly above that of the best third of the trusted ones."""
+    sorted_slopes = np.sort(slopes[is_trusted])
+    return slopes <= (sorted_slopes[(len(sorted_slopes) - 1) // 3] + SLOPE_MARGIN if len(sorted_slopes) else np.inf)
 
 
-def _average_clipped(own: Vec, others: Mat, shares: Vec, voters: Mask, probe: Probe) -> Vec:
-    """Return the mean of 0 and the ``shares`` of the voters' differences, each clipped at the radius of the probe."""
-    radius = probe.compute_radius(own)
-    total = np.zeros_like(own)
-    for row in np.flatnonzero(voters & (shares > 0)):
-        total += np.clip(float(shares[row]) * (others[row] - own), -radius, radius)
-    return total / (1 + int(voters.sum()))
+def _average_clipped(own_block: Vec, neighbour_blocks: Mat, shares: Vec, is_voter: Mask, probe: Probe) -> Vec:
+    """Return the mean of 0 and the voters' differences, each scaled by its share and clipped at the probe's radius."""
+    radius = probe.compute_radius(own_block)
+    total = np.zeros_like(own_block)
+    for row in np.flatnonzero(is_voter & (shares > 0)):
+        total += np.clip(float(shares[row]) * (neighbour_blocks[row] - own_block), -radius, radius)
+    return total / (1 + int(is_voter.sum()))
 
 
 def _normalise(vector: Vec) -> Vec:
-    with np.errstate(over="ignore"):  # a malicious message may be huge
+    with np.errstate(over="ignore"):  # A malicious message may be huge.
         return vector / (float(np.linalg.norm(vector)) or 1.0)
