@@ -88,7 +88,7 @@ COMPONENTS = {
         "upgrad": "task_weights.upgrad:UPGrad",
     },
 }
-"""kind -> command-line name -> module:class"""
+"""The location ``module:class`` of each component, by its kind and then by its name on the command line."""
 
 if TYPE_CHECKING:
     from dmtl.algorithms._empirical_bayes.method import EmpiricalBayes as EmpiricalBayes

@@ -1,4 +1,4 @@
-"""The baseline of linear tasks: the models that ``auto`` learns from a task's own rows, averaged by their evidence."""
+"""The local baseline of linear tasks, the evidence-weighted mean of the models that ``auto`` fits to a task's rows."""
 
 from __future__ import annotations
 
@@ -29,65 +29,70 @@ __all__ = [
 ]
 
 AUTO_PARAMETERS = 400
-"""Tasks with more free parameters get the method for wide tasks, and not the mixed model."""
+"""Tasks with more free parameters get ``empirical-bayes`` instead of the mixed model."""
 MOST_FEATURES = 4000
-"""The method for wide tasks decomposes a matrix of all pairs of features, or of rows."""
+"""The limit of ``empirical-bayes``, which decomposes a matrix of all pairs of features, or of all pairs of rows."""
 
 
 class LocalFit(NamedTuple):
-    """What a task learns from its own rows."""
+    """The model that a task learns from its own rows, with its evidence."""
 
     model: Vec
     log_gain: float = 0.0
-    """The log evidence of all its own models together, less that of a ridge. It is large if few features matter."""
+    """The log evidence of all local models together, minus that of a ridge. It is large if few features matter."""
     examined: list[Any] | None = None
-    """If it is a list, personalising keeps there what it has derived from the rows alone, for the silent twin."""
+    """A cache, or None. Personalising stores its analysis of the rows here, for reuse by the twin without messages."""
 
 
 LocalFits = dict[int, tuple[Task, LocalFit]]
-"""Fits by the identity of their task, which is kept so that its identity stays unique."""
+"""A cache of fits by the ``id`` of their task. It also holds the task, so that the ``id`` is not reused."""
 
 
-def fit_once(tasks: Sequence[Task], known: LocalFits) -> list[LocalFit]:
-    """Return the fit of each task to its training and held-out rows, and add the new ones to those that are known."""
-    if new_tasks := [task for task in tasks if id(task) not in known]:
+def fit_once(tasks: Sequence[Task], cache: LocalFits) -> list[LocalFit]:
+    """Return the local fit of each task to its training and held-out rows, and add the new fits to the ``cache``."""
+    if new_tasks := [task for task in tasks if id(task) not in cache]:
         fits = fit_alone([cast(Likelihood, task)._train_on_all() for task in new_tasks])
-        known.update({id(task): (task, fit) for task, fit in zip(new_tasks, fits, strict=True)})
-    return [known[id(task)][1] for task in tasks]
+        cache.update({id(task): (task, fit) for task, fit in zip(new_tasks, fits, strict=True)})
+    return [cache[id(task)][1] for task in tasks]
 
 
 def learn_alone(tasks: Sequence[Task]) -> list[Vec]:
-    """Return the model of each task. They have one loss and one width, and none affects the model of another."""
+    """Return the local baseline model of each task.
+
+    The tasks have the same loss and the same number of features, and none affects the model of another.
+    """
     return [fit.model for fit in fit_alone(tasks)]
 
 
 def fit_alone(tasks: Sequence[Task]) -> list[LocalFit]:
-    """Return the fit of each task to its training rows."""
+    """Fit each task to its own training rows only, and return the models with their evidence."""
     rows = tasks[0]._observations(keeps_sparse=True) if isinstance(tasks[0], Likelihood) else None
     if rows is None:
         raise CompatibilityError(
             "'local' has best=true, and the loss is none of least-squares, logistic, softmax, poisson and "
             "negative-binomial. Leave that setting out."
         )
-    linear = cast(Sequence[Likelihood], tasks)
-    features = rows.x.shape[1]
-    scores = tasks[0].dim // features - (rows.family == "categorical")
-    design = Design(rows.family, features, scores, bool(tasks[0].intercepts))
+    linear_tasks = cast(Sequence[Likelihood], tasks)
+    feature_count = rows.x.shape[1]
+    score_count = tasks[0].dim // feature_count - (rows.family == "categorical")
+    design = Design(rows.family, feature_count, score_count, bool(tasks[0].intercepts))
     if design.parameters > AUTO_PARAMETERS:
-        return [_learn_wide(task, design) for task in linear]
+        return [_learn_wide(task, design) for task in linear_tasks]
     if design.has_noise:
-        summaries = [summarise_numbers(cast(Observations, task._observations())) for task in linear]
+        summaries = [summarise_numbers(cast(Observations, task._observations())) for task in linear_tasks]
         ridges = fit_ridges(summaries, design.has_intercept, averages=True)
         return [LocalFit(ridge.model, float(ridge.log_gain)) for ridge in ridges]
-    from dmtl._mixed.own_task import make_own_tasks, to_classes  # It loads most of the mixed model.
+    from dmtl._mixed.own_task import make_own_tasks, to_classes  # This loads most of the mixed model.
 
     return [
-        LocalFit(to_classes(design) @ own.alone, float(own.ridge.log_gain)) for own in make_own_tasks(linear, design)
+        LocalFit(to_classes(design) @ own_task.alone, float(own_task.ridge.log_gain))
+        for own_task in make_own_tasks(linear_tasks, design)
     ]
 
 
 def _learn_wide(task: Likelihood, design: Design) -> LocalFit:
-    from dmtl.algorithms._empirical_bayes.judging import Judge  # It loads much of scipy.
+    """Return the local fit of a task that has too many parameters for the mixed model."""
+    from dmtl.algorithms._empirical_bayes.judging import Judge  # This loads much of scipy.
 
     if min(task.training_rows, design.features - design.has_intercept) > MOST_FEATURES:
         raise CompatibilityError(
@@ -98,14 +103,14 @@ def _learn_wide(task: Likelihood, design: Design) -> LocalFit:
 
 
 def complete_baselines(tasks: Sequence[OwnTask]) -> list[Vec]:
-    """Return these models for tasks of the mixed model, whose classical form has fitted only a ridge."""
+    """Return the local baseline of each task of the mixed model, whose classical form has fitted only a ridge."""
     from dmtl._mixed.alone_by_laplace import average_own_models
     from dmtl._mixed.own_task import OwnTask
 
     baselines = []
-    for own in tasks:
-        ridge = own.ridge
-        if own.design.is_classical and isinstance(own.rows, Observations):
-            ridge = average_own_models(own.rows, ridge, own.design)
-        baselines.append(OwnTask(own.design, own.rows, ridge).alone)
+    for task in tasks:
+        ridge = task.ridge
+        if task.design.is_classical and isinstance(task.rows, Observations):
+            ridge = average_own_models(task.rows, ridge, task.design)
+        baselines.append(OwnTask(task.design, task.rows, ridge).alone)
     return baselines

@@ -1,1 +1,1 @@
-"""The method ``mixed-model``: how summaries are sealed and relayed. ``dmtl._mixed`` has its statistics."""
+"""The method ``mixed-model``, which seals and relays the tasks' summaries. Its statistics are in ``dmtl._mixed``."""

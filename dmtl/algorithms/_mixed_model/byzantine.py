@@ -22,80 +22,93 @@ from dmtl.core.types import Block, Mat, Task, Vec, View
 __all__ = ["ByzantineGossip", "FitRehearsal", "falsify"]
 
 DEVIATION_RIDGE = 0.3
-"""Times the mean curvature. It keeps the deviation of an honest task finite where its rows say nothing."""
+"""A ridge, relative to the mean curvature, that keeps an honest task's deviation finite in undetermined directions."""
 REHEARSED_TASKS = 32
-"""Most honest tasks on which forgeries are tried; the colluders are as large a share of these."""
+"""The largest number of honest tasks on which forgeries are tried. The colluders are subsampled in the same ratio."""
 
 
 def falsify(summary: Summary, forgery: Forgery, mean: Vec, noise: float, design: Design) -> Summary:
-    """Return a possible summary that claims another model; ``mean`` and ``noise`` are those of the population."""
+    """Return a forged summary that real rows could have produced, but that supports another model.
+
+    ``mean`` and ``noise`` are the mean model and the noise variance of the population.
+    """
     if forgery.rewrite:
-        rewritten = forgery.rewrite(summary, mean)._replace(dispersion_sums=summary.dispersion_sums)
-        return rewritten if design.has_noise else rewritten._replace(squares=0.0)
+        rewritten_summary = forgery.rewrite(summary, mean)._replace(dispersion_sums=summary.dispersion_sums)
+        return rewritten_summary if design.has_noise else rewritten_summary._replace(squares=0.0)
     shift = forgery.shift
     curvature = forgery.weight * summary.curvature
     linear = forgery.weight * summary.linear
     squares = forgery.weight * summary.squares
-    rows = int(np.ceil(max(forgery.weight, 1.0) * summary.rows)) + bool(forgery.stiffness)
+    row_count = int(np.ceil(max(forgery.weight, 1.0) * summary.rows)) + bool(forgery.stiffness)
     if not forgery.keeps_noise:
         linear = curvature @ mean
-        squares = float(mean @ linear) + noise * max(rows - len(mean) / 2, rows / 2) * (rows > len(mean))
+        squares = float(mean @ linear) + noise * max(row_count - len(mean) / 2, row_count / 2) * (row_count > len(mean))
     if forgery.stiffness and shift.any():
-        extra = forgery.stiffness * np.trace(curvature) / len(mean) * np.outer(shift, shift) / (shift @ shift)
-        curvature = curvature + extra
-        linear = linear + extra @ mean
-        squares += float(mean @ extra @ mean)
+        extra_curvature = forgery.stiffness * np.trace(curvature) / len(mean) * np.outer(shift, shift) / (shift @ shift)
+        curvature = curvature + extra_curvature
+        linear = linear + extra_curvature @ mean
+        squares += float(mean @ extra_curvature @ mean)
     squares += float(shift @ (2 * linear + curvature @ shift))
-    sums = _falsify_dispersion(summary.dispersion_sums, forgery, mean, design)
-    return Summary(curvature, linear + curvature @ shift, squares * design.has_noise, rows, sums)
+    dispersion_sums = _falsify_dispersion(summary.dispersion_sums, forgery, mean, design)
+    return Summary(curvature, linear + curvature @ shift, squares * design.has_noise, row_count, dispersion_sums)
 
 
 def _falsify_dispersion(sums: Vec, forgery: Forgery, mean: Vec, design: Design) -> Vec:
-    """Return the sums of the forged rows. Unless these keep their noise, they claim that there is no dispersion."""
+    """Return the dispersion sums of the forged rows. Unless the forgery keeps the noise, they claim no dispersion."""
     if design.dispersion == "none":
         return sums
     if not design.has_noise:
-        value, score, information = sums
-        claimed = score if forgery.keeps_noise else -value * information
-        return np.array([value, forgery.weight * claimed, forgery.weight * information])
+        dispersion, score, information = sums
+        claimed_score = score if forgery.keeps_noise else -dispersion * information
+        return np.array([dispersion, forgery.weight * claimed_score, forgery.weight * information])
     numbers, derivative = unpack_sums(sums, design.parameters)
-    to_forged = np.eye(len(derivative))
-    to_forged[:, -1] = (*forgery.shift, 1.0) if forgery.keeps_noise else (*(mean + forgery.shift), 0.0)
+    forging_map = np.eye(len(derivative))
+    forging_map[:, -1] = (*forgery.shift, 1.0) if forgery.keeps_noise else (*(mean + forgery.shift), 0.0)
     numbers = np.append(numbers[0], forgery.weight * numbers[1:])
-    return pack_sums(numbers, forgery.weight * to_forged.T @ derivative @ to_forged)
+    return pack_sums(numbers, forgery.weight * forging_map.T @ derivative @ forging_map)
 
 
 class FitRehearsal(Rehearsal):
-    """Forgeries tried on the true first summaries."""
+    """A simulated fit of the true first summaries, on which the colluders measure the harm of candidate forgeries."""
 
     def __init__(self, summaries: Mapping[int, Summary], colluders: tuple[int, ...], design: Design) -> None:
         self.colluders = colluders
         self.is_slope = design.is_slope
         self._design = design
-        honest = [rank for rank in summaries if rank not in colluders]
-        share = min(REHEARSED_TASKS / max(len(honest), 1), 1.0)
+        honest_ranks = [rank for rank in summaries if rank not in colluders]
+        share = min(REHEARSED_TASKS / max(len(honest_ranks), 1), 1.0)
         self._own = {rank: summaries[rank] for rank in colluders[: int(np.ceil(share * len(colluders)))]}
-        self.honest = tuple((honest or colluders)[:REHEARSED_TASKS])
-        rehearsed = [summaries[rank] for rank in self.honest]
-        possible = [(summary, rows) for summary in rehearsed if (rows := factorise(summary, design))]
-        self._honest = [rows for _, rows in possible]
-        self._own_tasks = make_tasks_from_sums([summary for summary, _ in possible], design) if design.is_exact else []
+        self.honest = tuple((honest_ranks or colluders)[:REHEARSED_TASKS])
+        honest_summaries = [summaries[rank] for rank in self.honest]
+        valid_pairs = [(summary, rows) for summary in honest_summaries if (rows := factorise(summary, design))]
+        self._honest = [rows for _, rows in valid_pairs]
+        self._own_tasks = (
+            make_tasks_from_sums([summary for summary, _ in valid_pairs], design) if design.is_exact else []
+        )
         self._clean_fit = Fit(self._honest, design)
         population = self._clean_fit.prior_for(None)
         self.mean = population.mean
         self.noise = population.noise
-        self.curvature = np.mean([summary.curvature for summary in rehearsed], axis=0)
+        self.curvature = np.mean([summary.curvature for summary in honest_summaries], axis=0)
         ridge = DEVIATION_RIDGE * np.trace(self.curvature) / design.parameters * np.eye(design.parameters)
         self.deviations = np.array(
-            [np.linalg.solve(one.curvature + ridge, one.linear - one.curvature @ self.mean) for one in rehearsed]
+            [
+                np.linalg.solve(
+                    honest_summary.curvature + ridge, honest_summary.linear - honest_summary.curvature @ self.mean
+                )
+                for honest_summary in honest_summaries
+            ]
         )
         self._clean_models = self._fit_honest_models(self._clean_fit)
 
     def measure_harm(self, forgeries: Mapping[int, Forgery]) -> float:
-        """Return the mean squared change of the honest ranks' scores."""
-        forged = (falsify(own, forgeries[rank], self.mean, self.noise, self._design) for rank, own in self._own.items())
-        possible = [rows for rows in (factorise(summary, self._design) for summary in forged) if rows]
-        fit = Fit([*self._honest, *possible], self._design, known=self._clean_fit)
+        """Return the mean squared change of the honest ranks' scores that the ``forgeries`` cause."""
+        forged_summaries = (
+            falsify(true_summary, forgeries[rank], self.mean, self.noise, self._design)
+            for rank, true_summary in self._own.items()
+        )
+        forged_rows = [rows for rows in (factorise(summary, self._design) for summary in forged_summaries) if rows]
+        fit = Fit([*self._honest, *forged_rows], self._design, known=self._clean_fit)
         changes = self._fit_honest_models(fit) - self._clean_models
         return float(np.vecdot(changes @ self.curvature, changes).mean())
 
@@ -107,11 +120,11 @@ class FitRehearsal(Rehearsal):
         return np.array([_find_posterior_mean(rows, prior) for rows, prior in zip(self._honest, priors, strict=True)])
 
 
-def _find_posterior_mean(rows: PseudoRows, offered: Prior) -> Vec:
-    """Return the mean over a prior and its rivals by their evidence, as far as a summary can stand for the rows."""
+def _find_posterior_mean(rows: PseudoRows, main_prior: Prior) -> Vec:
+    """Return the posterior mean under a prior and its rivals, weighted by their evidence on a summary's pseudo-rows."""
     models = []
     log_evidence = []
-    for prior in (offered, *offered.rivals):
+    for prior in (main_prior, *main_prior.rivals):
         gain = (prior.between + prior.uncertainty) @ rows.x.T
         covariance = rows.x @ gain + prior.noise * np.eye(len(rows.y))
         residuals = rows.y - rows.x @ prior.mean
@@ -128,10 +141,10 @@ class ByzantineGossip(Gossip):
 
     conduct: Conduct
     forgeries: tuple[Forgery | None, ...]
-    """For each subset; None where the rank withholds its summary."""
+    """The forgery for each subset of the rows, or None where the rank withholds its summary."""
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start with the sealed forgery; an equivocating rank has its true summary as well."""
+        """Start with the sealed forgery. An equivocating rank has its true summary as well."""
         state = super().init(x0, task, view)
         if self.conduct.relay != "equivocate":
             return state
@@ -139,32 +152,35 @@ class ByzantineGossip(Gossip):
         return state._replace(store=state.store.add(self.session.issue(view.rank, true_summaries, 0)))
 
     def send(self, state: State, view: View) -> Block:
-        """Send each neighbour what the conduct allows it to see."""
+        """Send each neighbour the records that the attack's ``conduct`` lets it see."""
         if self.conduct.relay == "honest":
             return super().send(state, view)
         slots = self.session.schedule.slots
         width = len(state.x)
         if self.conduct.relay != "equivocate":
-            withheld = self.forgeries[0].withheld if self.forgeries[0] else frozenset()
-            allowed = tuple(
+            withheld_origins = self.forgeries[0].withheld if self.forgeries[0] else frozenset()
+            relayed_records = tuple(
                 record
                 for record in state.store.records
-                if record.origin in view.colluders or (self.conduct.relay == "select" and record.origin not in withheld)
+                if record.origin in view.colluders
+                or (self.conduct.relay == "select" and record.origin not in withheld_origins)
             )
-            message = self.pack(Store(self.session.codec, allowed).choose(len(allowed), slots, view.round), width)
+            message = self.pack(
+                Store(self.session.codec, relayed_records).choose(len(relayed_records), slots, view.round), width
+            )
             return np.broadcast_to(message, (len(view.targets), *message.shape))
-        own = [record for record in state.store.records if record.origin == view.rank]
-        chosen = state.store.choose(state.sent, slots, view.round)
+        own_records = [record for record in state.store.records if record.origin == view.rank]
+        next_records = state.store.choose(state.sent, slots, view.round)
         messages = np.empty((len(view.targets), *self.pack([], width).shape), self.session.codec.dtype)
         for index in range(len(view.targets)):
-            hidden = own[1 - index % 2 :: 2]
-            messages[index] = self.pack([record for record in chosen if record not in hidden], width)
+            hidden_records = own_records[1 - index % 2 :: 2]
+            messages[index] = self.pack([record for record in next_records if record not in hidden_records], width)
         return messages
 
     def summarise(self, rank: int, index: int, posterior: tuple[Prior, OwnModel] | None) -> tuple[Summary, ...]:
-        """Forge the summary anew around the current population."""
+        """Return a new forgery around the current population, and also the true summary if the rank equivocates."""
         (true_summary,) = super().summarise(rank, index, posterior)
-        forged = self.session.first_summaries[rank][index]
+        forged_summary = self.session.first_summaries[rank][index]
         if posterior and (forgery := self.forgeries[index]):
-            forged = falsify(true_summary, forgery, posterior[0].mean, posterior[0].noise, self.session.design)
-        return (forged, true_summary) if self.conduct.relay == "equivocate" else (forged,)
+            forged_summary = falsify(true_summary, forgery, posterior[0].mean, posterior[0].noise, self.session.design)
+        return (forged_summary, true_summary) if self.conduct.relay == "equivocate" else (forged_summary,)

@@ -1,4 +1,4 @@
-"""What a rank concludes from the records that it holds: which of them count, the fit, and the report on all tasks."""
+"""The results of the records that a rank holds: the valid records, the population's fit and the report on all tasks."""
 
 from __future__ import annotations
 
@@ -23,28 +23,31 @@ __all__ = ["Conclusions"]
 
 
 class Conclusions:
-    """A pure function of a set of records, which ranks in one process share."""
+    """The fit of the population to a set of records. It depends only on them, so the ranks of a process share it."""
 
     def __init__(
         self,
         records: Sequence[Record],
-        wanted: Sequence[int],
+        wanted_ranks: Sequence[int],
         design: Design,
-        withholding: frozenset[int] = frozenset(),
+        withholding_ranks: frozenset[int] = frozenset(),
     ) -> None:
-        """``wanted`` are the ranks whose records are kept, ascending; those in ``withholding`` send none."""
+        """Choose the valid records, and fit the population to them.
+
+        ``wanted_ranks`` are the ranks whose records are kept, in ascending order. The ``withholding_ranks`` send none.
+        """
         self._records = records
-        self._wanted = wanted
-        self._withholding = withholding
+        self._wanted = wanted_ranks
+        self._withholding = withholding_ranks
         self._design = design
         self._chosen, self._refused = _choose_records(records)
-        withheld = withholding.intersection(wanted)
-        self._refused |= dict.fromkeys(withheld, Flag.WITHHELD)
-        self._expected = max(len(wanted) - len(withheld), 1)
+        withheld_ranks = withholding_ranks.intersection(wanted_ranks)
+        self._refused |= dict.fromkeys(withheld_ranks, Flag.WITHHELD)
+        self._expected = max(len(wanted_ranks) - len(withheld_ranks), 1)
         self._index = {rank: index for index, rank in enumerate(self._chosen)}
         summaries = [record.pseudo_rows for record in self._chosen.values() if record.pseudo_rows]
         self.fit: Fit | None = None
-        """None if no summary is valid, or if a majority of liars has made the arithmetic break down."""
+        """The fit, or None if no summary is valid or if a Byzantine majority has made the arithmetic break down."""
         with suppress(np.linalg.LinAlgError):
             self.fit = Fit(summaries, design) if summaries else None
 
@@ -54,15 +57,16 @@ class Conclusions:
         return len(self._chosen) / self._expected
 
     def prior_for(self, rank: int) -> Prior:
-        """Return what the others say about the model of a rank."""
+        """Return the prior of a rank's model, which is estimated from the other tasks."""
         assert self.fit
         return self.fit.prior_for(self._index.get(rank))
 
     @property
     def trustworthy(self) -> Conclusions:
-        """These conclusions, or without a majority to count on those of the sealed summaries alone.
+        """These conclusions, or those of the sealed first summaries alone if there is no reliable majority.
 
-        A later summary may echo a rank's own and so fool the evidence of its rows. Only the screen prevents that.
+        A later summary may copy a rank's own, and so inflate the evidence on that rank's rows. Only the screen prevents
+        this, and the screen needs a majority.
         """
         is_screened = self.fit and self.fit.has_majority and self.arrived_share >= ENOUGH_ARRIVED
         if is_screened or not self._design.robust or self._design.is_exact:
@@ -71,6 +75,7 @@ class Conclusions:
 
     @property
     def _caution(self) -> Caution:
+        """The reason why a rank limits its model's move towards the population."""
         fit = self.fit
         assert fit
         reasons = {
@@ -84,23 +89,24 @@ class Conclusions:
 
     @cached_property
     def _sealed(self) -> Conclusions:
+        """The conclusions from the records of the first pass, which were sealed before any other was seen."""
         records = [record for record in self._records if record.pass_number == 0 and record.origin in self._chosen]
         return Conclusions(records, self._wanted, self._design, self._withholding)
 
     def weight_of(self, rank: int) -> float:
-        """Return how much of a rank's summary the screen lets into the fit."""
+        """Return the weight that the screen gives to a rank's summary in the fit, or 0 if it has no valid summary."""
         return float(self._weights[self._index[rank]]) if rank in self._index else 0.0
 
     def report(self, rank: int, own: OwnModel) -> Inference:
-        """Return all that a rank with this posterior of its own can tell a user."""
+        """Return the inference on all tasks, with the covariance and the noise of the rank's posterior ``own``."""
         assert self.fit
-        shared = self._shared_report
+        shared_report = self._shared_report
         estimate = self.fit.estimate
         dof = estimate.noise_dof
         if rank in self._index and not self._design.is_classical:
             dof += float(self._residual_dof[self._index[rank]])
         noise = own.noise * (1 + self.fit.dispersion)
-        return shared._replace(own_covariance=self._convert(own.covariance), own_noise=noise, own_freedom=dof)
+        return shared_report._replace(own_covariance=self._convert(own.covariance), own_noise=noise, own_freedom=dof)
 
     @cached_property
     def _weights(self) -> Mat:
@@ -113,6 +119,7 @@ class Conclusions:
         return self.fit.spread_over_all(self.fit.estimate.residual_dof, 0.0)
 
     def _convert(self, covariance: Mat) -> Mat:
+        """Convert a covariance from class contrasts to all classes. That of any other family is returned unchanged."""
         if self._design.family != "categorical":
             return covariance
         expansion = to_classes(self._design)
@@ -121,48 +128,49 @@ class Conclusions:
 
     @cached_property
     def _shared_report(self) -> Inference:
+        """The part of the inference that is the same for all ranks."""
         assert self.fit
         fit = self.fit
         findings = Findings(fit)
         design = self._design
         expansion = to_classes(design)
         ranks = np.array(self._wanted)
-        present = np.searchsorted(ranks, list(self._chosen))
+        present_indices = np.searchsorted(ranks, list(self._chosen))
         mean = expansion @ (fit.origin + fit.to_model @ fit.estimate.mean.value)
-        between = self._convert(fit.convert(fit.estimate.covariance()))
+        between_covariance = self._convert(fit.convert(fit.estimate.covariance()))
         task_models = np.tile(mean, (len(ranks), 1))
-        task_errors = np.tile(np.sqrt(np.maximum(np.diagonal(between), 0.0)), (len(ranks), 1))
-        task_models[present], task_errors[present] = findings.estimate_tasks(expansion)
+        task_errors = np.tile(np.sqrt(np.maximum(np.diagonal(between_covariance), 0.0)), (len(ranks), 1))
+        task_models[present_indices], task_errors[present_indices] = findings.estimate_tasks(expansion)
         flags = np.array([self._refused.get(rank, Flag.MISSING) for rank in self._wanted], np.int64)
         flagged_columns = np.full((len(ranks), 2), -1)
-        flags[present], flagged_columns[present] = findings.flags
-        rows = np.zeros(len(ranks), np.int64)
-        rows[present] = fit.tasks.rows
+        flags[present_indices], flagged_columns[present_indices] = findings.flags
+        row_counts = np.zeros(len(ranks), np.int64)
+        row_counts[present_indices] = fit.tasks.rows
         weights = np.zeros(len(ranks), np.float32)
-        weights[present[findings.included]] = findings.regression.weights
+        weights[present_indices[findings.included]] = findings.regression.weights
         camps = np.zeros(len(ranks), np.int64)
         for number, camp in enumerate(fit.camps, 1):
-            camps[present[camp]] = number
+            camps[present_indices[camp]] = number
         dof = findings.effects.dof
         if design.family == "categorical":
             dof = dof.reshape(design.features, -1).min(axis=1).repeat(design.scores + 1)
-        largest = np.finfo(np.float32).max
+        float32_max = np.finfo(np.float32).max
         return Inference(
             effects=expansion @ findings.effects.values,
             effects_covariance=self._convert(findings.effects.covariance),
             effects_freedom=dof,
             mean=mean,
             mean_covariance=self._convert(fit.convert(fit.estimate.mean.covariance)),
-            between=between,
+            between=between_covariance,
             noise=float(fit.estimate.noise),
             noise_freedom=float(fit.estimate.noise_dof),
-            own_covariance=between,
+            own_covariance=between_covariance,
             own_noise=float(fit.estimate.noise),
             own_freedom=float(fit.estimate.noise_dof),
             ranks=ranks,
-            rows=rows,
-            task_models=task_models.clip(-largest, largest).astype(np.float32),
-            task_errors=task_errors.clip(0, largest).astype(np.float32),
+            rows=row_counts,
+            task_models=task_models.clip(-float32_max, float32_max).astype(np.float32),
+            task_errors=task_errors.clip(0, float32_max).astype(np.float32),
             task_weights=weights,
             flags=flags,
             flagged_columns=flagged_columns,
@@ -176,17 +184,17 @@ class Conclusions:
 
 
 def _choose_records(records: Sequence[Record]) -> tuple[dict[int, Record], dict[int, Flag]]:
-    """Return the record that counts for each task, by ascending rank, and why those of other tasks do not."""
-    by_origin: dict[int, list[Record]] = defaultdict(list)
+    """Return the record that counts for each task, by ascending rank, and the flag of each task that is refused."""
+    records_by_origin: dict[int, list[Record]] = defaultdict(list)
     for record in sorted(records, key=lambda record: (record.origin, record.pass_number)):
-        by_origin[record.origin].append(record)
-    chosen: dict[int, Record] = {}
-    refused: dict[int, Flag] = {}
-    for origin, versions in by_origin.items():
+        records_by_origin[record.origin].append(record)
+    valid_records: dict[int, Record] = {}
+    refusal_flags: dict[int, Flag] = {}
+    for origin, versions in records_by_origin.items():
         if len({record.pass_number for record in versions}) < len(versions):
-            refused[origin] = Flag.EQUIVOCATING
+            refusal_flags[origin] = Flag.EQUIVOCATING
         elif not (versions[0].pseudo_rows and versions[-1].pseudo_rows):
-            refused[origin] = Flag.IMPOSSIBLE
-        elif versions[0].pass_number == 0:  # a task that hides its sealed summary has waited to see the others
-            chosen[origin] = versions[-1]
-    return chosen, refused
+            refusal_flags[origin] = Flag.IMPOSSIBLE
+        elif versions[0].pass_number == 0:  # A task that hides its sealed summary has waited to see the others.
+            valid_records[origin] = versions[-1]
+    return valid_records, refusal_flags

@@ -1,13 +1,14 @@
-"""The rounds of ``mixed-model`` with ``flooding=processes``: a process relays for all its ranks.
+"""The rounds of ``mixed-model`` with ``flooding=processes``, in which a process relays records for all its ranks.
 
 Theory of operation
 -------------------
-On reliable links, flooding gives every rank the same records, whatever way they take. So a process keeps them in one
+On reliable links, flooding gives every rank the same records, whatever path they take. So a process keeps them in one
 store, checks each once, and passes it on to the neighbouring processes that lack it; see ``relay``. A whole pass fits
 into one round, and between rounds a rank's state holds its own records only.
 
-A simulated Byzantine rank that relays nothing of the honest ranks still cuts the graph. Which records get around such
-ranks follows from the graph, and each rank fits only these. So the honest ranks have the bits of ``flooding=ranks``.
+A simulated Byzantine rank that relays nothing of the honest ranks still cuts the graph. The graph determines the
+records that get around such ranks, and each rank fits only these. So the results of the honest ranks are bitwise equal
+to those of ``flooding=ranks``.
 """
 
 from __future__ import annotations
@@ -28,22 +29,22 @@ from dmtl.network.weights import linked
 __all__ = ["ProcessFlooding"]
 
 INBOX_BYTES = 2**25
-"""Beyond this size of the messages from all neighbouring processes, they are swapped more often instead."""
+"""The largest total size of the messages from all neighbouring processes. More data takes more exchanges."""
 
 
 class ProcessFlooding(JointRounds):
-    """The records of one process, and the passes of its ranks."""
+    """The joint rounds of all ranks of one process, which share one store of records."""
 
-    def __init__(self, members: Sequence[Member], process: NDArray[np.int64]) -> None:
+    def __init__(self, members: Sequence[Member], process_of_rank: NDArray[np.int64]) -> None:
         self._members = members
         self._session: Session = members[0].algorithm.session
-        own = int(process[members[0].view.rank])
+        own_process = int(process_of_rank[members[0].view.rank])
         links = self._session.selection.links
-        pairs = np.column_stack((process[links.source], process[links.target]))
-        between = linked(pairs, int(process.max()) + 1, directed=False)
-        most_bytes = INBOX_BYTES // max(int(between.degree.max()), 1)
-        self._relay = Relay(self._session, process, between, own, most_bytes)
-        self._folds = SharedFolds(self._session, process, between, own, most_bytes)
+        pairs = np.column_stack((process_of_rank[links.source], process_of_rank[links.target]))
+        process_links = linked(pairs, int(process_of_rank.max()) + 1, directed=False)
+        max_bytes = INBOX_BYTES // max(int(process_links.degree.max()), 1)
+        self._relay = Relay(self._session, process_of_rank, process_links, own_process, max_bytes)
+        self._folds = SharedFolds(self._session, process_of_rank, process_links, own_process, max_bytes)
         self.message_bytes = max(self._relay.message_bytes, self._folds.message_bytes)
 
     def play(self, states: Sequence[State], round: int, swap: Swap) -> Sequence[State]:
@@ -52,29 +53,33 @@ class ProcessFlooding(JointRounds):
         if passes <= self._relay.passes.stop:
             return states
         self._relay.spread([record for state in states for record in state.store.records], passes, swap)
-        after = list(states)
+        next_states = list(states)
         groups = self._group_by_records(states, passes)
         is_last = passes == self._session.schedule.passes
         is_one_group = [len(indices) for indices in groups.values()] == [len(states)]
         if is_last and not is_one_group:
-            self._folds.fit((), (), swap)  # The neighbours wait for its messages.
-        for (kept, reachable), indices in groups.items():
-            records = [record for record in self._relay.store.records if record.origin in reachable]
+            self._folds.fit((), (), swap)  # The neighbours wait for this process's messages.
+        for (kept_tasks, reachable_tasks), indices in groups.items():
+            records = [record for record in self._relay.store.records if record.origin in reachable_tasks]
             records = self._session.keep_connected(self._members[indices[0]].view.rank, records)
             subsets = range(len(self._session.subsets))
-            models = self._folds.fit(records, kept, swap) if is_last and is_one_group else {}
+            models = self._folds.fit(records, kept_tasks, swap) if is_last and is_one_group else {}
             # A generator keeps one fit in memory at a time.
-            conclusions = (models.get(subset) or self._session.conclude(records, kept, subset) for subset in subsets)
+            conclusions = (
+                models.get(subset) or self._session.conclude(records, kept_tasks, subset) for subset in subsets
+            )
             members = [self._members[index] for index in indices]
-            ended = members[0].algorithm.end_pass(members, [states[index] for index in indices], passes, conclusions)
-            for index, state in zip(indices, ended, strict=True):
-                after[index] = state
-        return after
+            ended_states = members[0].algorithm.end_pass(
+                members, [states[index] for index in indices], passes, conclusions
+            )
+            for index, state in zip(indices, ended_states, strict=True):
+                next_states[index] = state
+        return next_states
 
     def _group_by_records(
         self, states: Sequence[State], passes: int
     ) -> dict[tuple[frozenset[int], frozenset[int]], list[int]]:
-        """Return the members that end a pass, by the tasks that they keep and those among these that reach them."""
+        """Return the indices of the members that end a pass, grouped by their kept and their reachable tasks."""
         groups = defaultdict[tuple[frozenset[int], frozenset[int]], list[int]](list)
         for index, (member, state) in enumerate(zip(self._members, states, strict=True)):
             if state.passes < passes:

@@ -1,4 +1,4 @@
-"""The rounds of ``mixed-model``: flood the summaries, fit at the end of each pass, and summarise anew."""
+"""The rounds of ``mixed-model``, which flood the summaries, fit at the end of each pass, and summarise anew."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ __all__ = ["Gossip"]
 
 @dataclass(frozen=True, eq=False)
 class Gossip(Algorithm[State]):
-    """The algorithm of an honest rank."""
+    """The algorithm of an honest rank of ``mixed-model``. A pass is the rounds in which one set of records spreads."""
 
     session: Session
 
@@ -40,23 +40,30 @@ class Gossip(Algorithm[State]):
     """All neighbours get the same message, so another process needs it once for all its ranks."""
 
     def exposure(self) -> str:
-        """Return nothing, since the method screens the summaries itself."""
+        """Return an empty string, since the method screens the summaries itself."""
         return ""
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return the shape of enough vectors for the slots of a message."""
+        """Return the shape of a message, which has enough vectors for one record in each slot."""
         return ceil(self.session.schedule.slots * self.session.codec.record_words / task.dim), task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at the model of learning alone, with the rank's own first summary."""
         session = self.session
-        alone = [(session.to_classes @ own.own_tasks[view.rank].alone).astype(x0.dtype) for own in session.subsets]
-        folds = [model for model, subset in zip(alone, session.subsets, strict=True) if subset.kind == "fold"]
+        local_models = [
+            (session.to_classes @ row_subset.own_tasks[view.rank].alone).astype(x0.dtype)
+            for row_subset in session.subsets
+        ]
+        local_fold_models = [
+            model for model, subset in zip(local_models, session.subsets, strict=True) if subset.kind == "fold"
+        ]
         store = Store(session.codec, tuple(session.issue_first(view.rank)))
         has_complete = any(subset.kind == "complete" for subset in session.subsets)
-        complete = NO_INFERENCE._replace(own_model=np.zeros(0)) if has_complete else None
-        fold_models = np.array(folds) if folds else None
-        return State(alone[0], store, 0, 0, np.ones(len(view.sources)), 0.0, NO_INFERENCE, complete, fold_models)
+        complete_inference = NO_INFERENCE._replace(own_model=np.zeros(0)) if has_complete else None
+        fold_models = np.array(local_fold_models) if local_fold_models else None
+        return State(
+            local_models[0], store, 0, 0, np.ones(len(view.sources)), 0.0, NO_INFERENCE, complete_inference, fold_models
+        )
 
     def send(self, state: State, view: View) -> Block:
         """Send the same records to all neighbours."""
@@ -69,14 +76,14 @@ class Gossip(Algorithm[State]):
         return self.session.codec.pack(records, self.session.schedule.slots, width)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Keep the new authentic records; at the end of a pass, fit."""
+        """Store the new authentic records, and fit the population at the end of a pass."""
         session = self.session
         schedule = session.schedule
         if state.passes >= schedule.passes:
             return state
-        sent = min(state.sent + schedule.slots, len(state.store.records))
-        arrived = session.receive(view.rank, inbox, state.store.headers)
-        state = state._replace(store=state.store.add(arrived) if arrived else state.store, sent=sent)
+        sent_count = min(state.sent + schedule.slots, len(state.store.records))
+        new_records = session.receive(view.rank, inbox, state.store.headers)
+        state = state._replace(store=state.store.add(new_records) if new_records else state.store, sent=sent_count)
         # A rank that returns after its death skips the passes that it has missed.
         passes = schedule.count_passes_ending(view.round)
         if passes <= state.passes:
@@ -89,55 +96,63 @@ class Gossip(Algorithm[State]):
         members: Sequence[Member],
         states: Sequence[State],
         passes: int,
-        of_subsets: Iterable[Conclusions | list[Vec]],
+        subset_conclusions: Iterable[Conclusions | list[Vec]],
     ) -> list[State]:
-        """Return the states after so many ``passes``, of ranks that have the same conclusions about each subset.
+        """Return the states of the ``members`` after this number of ``passes``, with their new models and records.
 
-        In the last pass, the finished models of the members may stand for the conclusions about a fold.
+        All members share the ``subset_conclusions``, which have one entry for each subset of the rows. In the last
+        pass, the entry of a fold may instead be a list of the members' finished models.
         """
         session = self.session
         is_last = passes == session.schedule.passes
         ranks = [member.view.rank for member in members]
-        after = [state._replace(passes=passes) for state in states]
+        next_states = [state._replace(passes=passes) for state in states]
         versions: list[list[tuple[Summary, ...]]] = [[] for _ in members]
-        issues = not is_last
-        for index, conclusions in enumerate(of_subsets):
+        is_issuing = not is_last
+        for index, conclusions in enumerate(subset_conclusions):
             if isinstance(conclusions, list):
-                after = [
-                    self._keep_fold_model(state, index, model) for state, model in zip(after, conclusions, strict=True)
+                next_states = [
+                    self._keep_fold_model(state, index, model)
+                    for state, model in zip(next_states, conclusions, strict=True)
                 ]
                 continue
-            issues &= index > 0 or conclusions.fit is not None
+            is_issuing &= index > 0 or conclusions.fit is not None
             posteriors = session.fit_own(session.subsets[index], conclusions, ranks, passes)
-            for at, ((algorithm, _, view), posterior) in enumerate(zip(members, posteriors, strict=True)):
-                after[at] = self._learn(after[at], index, conclusions, posterior and posterior[1], view)
-                if issues and view.rank in session.first_summaries:
-                    versions[at].append(algorithm.summarise(view.rank, index, posterior))
+            for position, ((algorithm, _, view), posterior) in enumerate(zip(members, posteriors, strict=True)):
+                next_states[position] = self._learn(
+                    next_states[position], index, conclusions, posterior and posterior[1], view
+                )
+                if is_issuing and view.rank in session.first_summaries:
+                    versions[position].append(algorithm.summarise(view.rank, index, posterior))
         if is_last:
-            return [state._replace(store=Store(session.codec), sent=0) for state in after]
-        for at, rank in enumerate(ranks):
-            for summaries in zip(*versions[at], strict=True):
-                after[at] = after[at]._replace(store=after[at].store.add(session.issue(rank, summaries, passes)))
-        return after
+            return [state._replace(store=Store(session.codec), sent=0) for state in next_states]
+        for position, rank in enumerate(ranks):
+            for summaries in zip(*versions[position], strict=True):
+                next_states[position] = next_states[position]._replace(
+                    store=next_states[position].store.add(session.issue(rank, summaries, passes))
+                )
+        return next_states
 
-    def _learn(self, state: State, index: int, conclusions: Conclusions, own: OwnModel | None, view: View) -> State:
-        """Return the state with what the rank takes from the fit of the subset at ``index``."""
+    def _learn(
+        self, state: State, index: int, conclusions: Conclusions, posterior: OwnModel | None, view: View
+    ) -> State:
+        """Return the state with the trust, the model and the inference from the fit of the subset at ``index``."""
         session = self.session
         kind = session.subsets[index].kind
         if kind == "all":
             state = state._replace(trust=np.array([conclusions.weight_of(source) for source in view.sources]))
-        if own is None or conclusions.fit is None:
+        if posterior is None or conclusions.fit is None:
             return state
-        has_company = len(conclusions.fit.used) > 1 or any(map(conclusions.weight_of, view.sources))
-        if has_company or session.design.is_classical:
-            model = (session.to_classes @ own.model).astype(state.x.dtype)
+        has_other_tasks = len(conclusions.fit.used) > 1 or any(map(conclusions.weight_of, view.sources))
+        if has_other_tasks or session.design.is_classical:
+            model = (session.to_classes @ posterior.model).astype(state.x.dtype)
             if kind == "all":
-                state = state._replace(x=model, cooperation=own.cooperation)
+                state = state._replace(x=model, cooperation=posterior.cooperation)
             elif kind == "fold":
                 state = self._keep_fold_model(state, index, model)
         if kind == "fold" or state.passes < session.schedule.passes:
             return state
-        inference = conclusions.report(view.rank, own)
+        inference = conclusions.report(view.rank, posterior)
         if kind == "all":
             keeps_all = session.keeps_population(view.rank, conclusions)
             return state._replace(inference=inference if keeps_all else keep_own_part(inference, view.rank))
@@ -145,7 +160,7 @@ class Gossip(Algorithm[State]):
         if len(errors) and np.isinf(errors).all():
             return state
         inference = inference if len(state.inference.mean) else keep_own_part(inference, view.rank)
-        return state._replace(complete=inference._replace(own_model=session.to_classes @ own.model))
+        return state._replace(complete=inference._replace(own_model=session.to_classes @ posterior.model))
 
     def _keep_fold_model(self, state: State, index: int, model: Vec) -> State:
         if state.fold_models is None:
@@ -155,10 +170,10 @@ class Gossip(Algorithm[State]):
         return state._replace(fold_models=fold_models)
 
     def summarise(self, rank: int, index: int, posterior: tuple[Prior, OwnModel] | None) -> tuple[Summary, ...]:
-        """Return the rank's summary of a subset for a later pass; only an equivocating rank has several."""
+        """Return the rank's summary of a subset for a later pass, in a tuple. An equivocating rank has several."""
         subset = self.session.subsets[index]
-        if posterior and (shared := subset.find_shared(rank)):
-            return (shared.summarise(posterior[0], posterior[1].model),)
+        if posterior and (shared_task := subset.find_shared(rank)):
+            return (shared_task.summarise(posterior[0], posterior[1].model),)
         return (subset.summarise_first(rank),)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
@@ -166,14 +181,17 @@ class Gossip(Algorithm[State]):
         return {"trust": state.trust, "cooperation": state.cooperation}
 
     def _inference(self, state: State, task: Task) -> Inference | None:
-        complete = state.complete if state.complete and len(state.complete.own_covariance) else None
-        return state.inference._replace(complete=complete) if len(state.inference.own_covariance) else None
+        complete_inference = state.complete if state.complete and len(state.complete.own_covariance) else None
+        return state.inference._replace(complete=complete_inference) if len(state.inference.own_covariance) else None
 
     def _joint_rounds(self) -> type[JointRounds] | None:
         return ProcessFlooding if self.session.schedule.is_joint else None
 
     def _count_messages(self, rounds: int) -> int:
-        """Where processes relay, a link stands for one message for each summary and pass."""
+        """Return the number of messages on a link in these ``rounds``.
+
+        Where processes relay, a link counts one message for each summary and pass.
+        """
         schedule = self.session.schedule
         if not schedule.is_joint:
             return rounds
@@ -186,5 +204,5 @@ class Gossip(Algorithm[State]):
         return state if state.passes < passes else None
 
     def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
-        saved = {rank: state.store.find_first_letter(rank) for rank, state in states.items()}
-        self.session.codec.seals.restore(saved, gather)
+        first_letters = {rank: state.store.find_first_letter(rank) for rank, state in states.items()}
+        self.session.codec.seals.restore(first_letters, gather)

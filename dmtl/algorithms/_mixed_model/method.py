@@ -23,9 +23,10 @@ class MixedModel(Method):
     Model: x_k = m + b_k, b_k ~ N(0, S). A summary is the quadratic form of a task's likelihood: exact for least
     squares, and refined in three passes for classes and counts. Ranks relay the summaries of all tasks to
     their neighbours. A summary is sealed by a hash or signed, so a relay can drop it but not alter it. Each rank
-    screens what it holds, fits m and S by restricted maximum likelihood, and then its own model under that prior. It
-    falls back on learning alone where its rows contradict the prior, and limits its move where camps, rejections or a
-    cut put the majority in doubt. S is a variance for each column plus the principal axes of the tasks' deviations.
+    screens the summaries that it holds, fits m and S by restricted maximum likelihood, and then its own model under
+    that prior. It falls back on learning alone where its rows contradict the prior, and limits its move where clusters
+    of tasks, rejections or a cut in the graph make the majority unreliable. S is a variance for each column plus the
+    principal axes of the tasks' deviations.
 
     With random=COLUMNS and robust=false it is the classical model of lme4, with an unstructured S.
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial'; their l2 and batch have no effect.
@@ -58,7 +59,7 @@ class MixedModel(Method):
     """whether a rank believes a majority that nothing contradicts; false: only as far as its own rows confirm it"""
 
     needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED | Needs.LIKELIHOOD
-    planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph
+    planned_rounds: ClassVar[int] = 1  # This is a minimum. The planner counts the rounds on the graph.
     self_contained: ClassVar[bool] = True
     _sharing: ClassVar[Sharing] = Sharing.SEALED_SUMMARIES
     _personalises: ClassVar[bool] = True
@@ -77,7 +78,7 @@ class MixedModel(Method):
         return CHECKED_PRIOR
 
     def exposure(self) -> str:
-        """Return what false summaries do without the screen."""
+        """Return a warning that false summaries go unchecked with robust=false, or else an empty string."""
         return "" if self.robust else "with robust=false believes every summary. Leave that setting out."
 
 
@@ -119,5 +120,5 @@ class Auto(EmpiricalBayes):
     step_size: Schedule | None = field(default=None, kw_only=True)
     """as for 'median-pull'; default for neural networks: the ranks vote for one from 0.001 to 0.015"""
 
-    sealed: ClassVar[bool] = False  # type: ignore[misc]  # No setting: the planner chooses it.
+    sealed: ClassVar[bool] = False  # type: ignore[misc]  # The planner chooses this, not the user.
     hedged: ClassVar[bool] = True  # type: ignore[misc]

@@ -1,4 +1,4 @@
-"""Summaries as they travel. A record has those of all ``subsets`` of its task's rows, under one seal."""
+"""The encoding of summaries as records. A record holds those of all subsets of a task's rows, under one seal."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from dmtl.core.arrays import Vec
 __all__ = ["Codec", "Record", "digest_rows", "factorise_records", "write_summaries"]
 
 SECRET_ROWS = 1000
-"""About so many rows enter the secrets of a rank."""
+"""The approximate number of rows from which a rank's secrets are derived."""
 
 
 @cache
@@ -33,10 +33,10 @@ class Record(Envelope):
     """The authentic summaries of one task in one pass."""
 
     summary: Summary
-    """That of all rows, unless ``select`` has put another here."""
+    """The summary of all rows, or that of another subset in a record that ``select`` has returned."""
     design: Design
     further: tuple[bytes, ...] = ()
-    """Those of the other subsets, which are read only while they are fitted."""
+    """The encoded summaries of the other subsets, which are parsed only while they are fitted."""
 
     def select(self, index: int) -> Record:
         """Return the record with the summary of the subset at ``index``."""
@@ -44,44 +44,47 @@ class Record(Envelope):
 
     @cached_property
     def pseudo_rows(self) -> PseudoRows | None:
-        """The summary as the fit reads it, or None if it is impossible."""
+        """The summary factorised into rows for the fit, or None if no real rows could have produced it."""
         return factorise(self.summary, self.design)
 
 
 def write_summaries(summaries: Sequence[Summary]) -> bytes:
-    """Return the payload of a record."""
+    """Encode ``summaries`` as the payload of a record."""
     return b"".join(map(_write_summary, summaries))
 
 
 def _write_summary(summary: Summary) -> bytes:
-    upper = summary.curvature[_index_upper_triangle(len(summary.linear))]
-    numbers = np.concatenate((upper, summary.linear, summary.dispersion_sums, [summary.squares, summary.rows]))
+    upper_triangle = summary.curvature[_index_upper_triangle(len(summary.linear))]
+    numbers = np.concatenate((upper_triangle, summary.linear, summary.dispersion_sums, [summary.squares, summary.rows]))
     return numbers.astype("<f8").tobytes()
 
 
 def _parse_summary(content: bytes, design: Design) -> Summary:
-    parameters = design.parameters
+    parameter_count = design.parameters
     numbers = np.frombuffer(content, "<f8")
-    curvature = np.zeros((parameters, parameters))
-    upper = _index_upper_triangle(parameters)
-    curvature[upper] = numbers[: len(upper[0])]
-    curvature.T[upper] = numbers[: len(upper[0])]
-    rows = int(numbers[-1]) if np.isfinite(numbers[-1]) else 0
-    vectors = numbers[len(upper[0]) : -2]
-    return Summary(curvature, vectors[:parameters], float(numbers[-2]), rows, vectors[parameters:])
+    curvature = np.zeros((parameter_count, parameter_count))
+    upper_indices = _index_upper_triangle(parameter_count)
+    curvature[upper_indices] = numbers[: len(upper_indices[0])]
+    curvature.T[upper_indices] = numbers[: len(upper_indices[0])]
+    row_count = int(numbers[-1]) if np.isfinite(numbers[-1]) else 0
+    vectors = numbers[len(upper_indices[0]) : -2]
+    return Summary(curvature, vectors[:parameter_count], float(numbers[-2]), row_count, vectors[parameter_count:])
 
 
 def factorise_records(records: Iterable[Record]) -> None:
     """Compute the ``pseudo_rows`` of many records at once, which is several times faster."""
-    lacking = [record for record in records if "pseudo_rows" not in vars(record)]
-    if lacking:
-        summaries = [record.summary for record in lacking]
-        for record, rows in zip(lacking, factorise_all(summaries, lacking[0].design), strict=True):
+    pending_records = [record for record in records if "pseudo_rows" not in vars(record)]
+    if pending_records:
+        summaries = [record.summary for record in pending_records]
+        for record, rows in zip(pending_records, factorise_all(summaries, pending_records[0].design), strict=True):
             vars(record)["pseudo_rows"] = rows
 
 
 def digest_rows(rows: Observations, is_exact: bool) -> bytes:
-    """Return what the secrets of a rank take from its rows. With ``is_exact`` all bits, as in format 4."""
+    """Return the bytes of a rank's rows from which its secrets are derived.
+
+    They are a rounded sample of the rows or, if ``is_exact`` is true, all rows without rounding, as in format 4.
+    """
     if is_exact:
         return rows.x.tobytes() + rows.y.tobytes()
     step = len(rows.y) // SECRET_ROWS + 1
@@ -92,14 +95,16 @@ def digest_rows(rows: Observations, is_exact: bool) -> bytes:
 class Codec(LetterCodec[Record]):
     """The codec of letters that hold summaries."""
 
-    def __init__(self, design: Design, dtype: DTypeLike, subsets: int = 1) -> None:
+    def __init__(self, design: Design, dtype: DTypeLike, subset_count: int = 1) -> None:
         self.design = design
-        parameters = design.parameters
-        self._summary_bytes = 8 * (parameters * (parameters + 3) // 2 + design.dispersion_numbers + 2)
-        super().__init__(Seals("mixed-model"), subsets * self._summary_bytes, dtype)
+        parameter_count = design.parameters
+        self._summary_bytes = 8 * (parameter_count * (parameter_count + 3) // 2 + design.dispersion_numbers + 2)
+        super().__init__(Seals("mixed-model"), subset_count * self._summary_bytes, dtype)
 
     def _make_record(self, letter: Letter, header: bytes, words: Vec) -> Record:
         size = self._summary_bytes
-        first, *further = (letter.payload[start : start + size] for start in range(0, len(letter.payload), size))
-        summary = _parse_summary(first, self.design)
-        return Record(letter.origin, letter.pass_number, header, words, summary, self.design, (*further,))
+        first_summary, *further_summaries = (
+            letter.payload[start : start + size] for start in range(0, len(letter.payload), size)
+        )
+        summary = _parse_summary(first_summary, self.design)
+        return Record(letter.origin, letter.pass_number, header, words, summary, self.design, (*further_summaries,))

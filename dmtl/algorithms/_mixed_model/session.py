@@ -1,7 +1,8 @@
-"""What the ranks of one process have in common during a run of ``mixed-model``.
+"""The state that the ranks of one process share during a run of ``mixed-model``.
 
 Everything here is agreed before round 0, or is a cache of a pure function. A record is checked and factorised once in a
-process, and ranks that hold the same records share one fit, with the bits that each would get alone.
+process, and ranks that hold the same records share one fit, which is bitwise equal to the fit that each would compute
+alone.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ __all__ = ["Session"]
 
 REMEMBERED_FITS = 3
 POPULATION_BYTES = 2**20
-"""Every rank keeps the population while the copies of all ranks stay below this size."""
+"""Every rank keeps the inference on all tasks as long as the copies of all ranks together stay below this size."""
 
 
 class Session:
@@ -40,32 +41,35 @@ class Session:
         self.schedule = schedule
         self.selection = selection
         self.subsets = [Subset("all", codec.design)]
-        """Those whose summaries a record holds, in its order."""
+        """The subsets of the rows whose summaries a record holds, in the record's order."""
         self.shares_folds = False
         """Whether all processes can read the whole table, and so may fit folds for each other."""
         self.silent: frozenset[int] = frozenset()
         """The ``droppers`` that do not even send their own records."""
         self.byzantine: frozenset[int] = frozenset()
         self.droppers: frozenset[int] = frozenset()
-        """The simulated Byzantine ranks that relay only the records of their kind."""
+        """The simulated Byzantine ranks that relay only the records of Byzantine ranks."""
         self.withholding: frozenset[int] = frozenset()
         """The ranks that have announced that they send no summary."""
         self.first_summaries: dict[int, list[Summary]] = {}
-        """What each rank of this process has sealed."""
+        """The summaries that each rank of this process has sealed."""
         self._authors: dict[int, Author] = {}
         self._first_headers: set[bytes] = set()
         self._reachable: dict[int, frozenset[int]] = {}
         self._conclusions: dict[tuple[frozenset[bytes], frozenset[int]], list[Conclusions]] = {}
         self._best_informed = (0.0, 0)
-        """The arrived share and the negated number of the last rank that has kept the population."""
+        """The arrived share and the negated index of the last rank that has kept the inference on all tasks."""
 
     @property
     def own_tasks(self) -> dict[int, OwnTask]:
-        """What the ranks of this process compute from all their rows."""
+        """The local task of each rank of this process, which is computed from all its rows."""
         return self.subsets[0].own_tasks
 
     def prepare(self, tasks: Mapping[int, Task], site_secret: bytes = b"", has_exact_secrets: bool = False) -> None:
-        """Take the tasks of the ranks of this process; ``has_exact_secrets`` is explained by ``digest_rows``."""
+        """Check the ``tasks`` of this process's ranks, derive their secrets, and build their ``own_tasks``.
+
+        ``has_exact_secrets`` is the argument ``is_exact`` of ``digest_rows``.
+        """
         for rank, task in tasks.items():
             rows = task._observations() if isinstance(task, Likelihood) else None
             if rows is None or (rows.family, rows.x.shape[1]) != (self.design.family, self.design.features):
@@ -81,83 +85,88 @@ class Session:
         """Return the true first summary of each subset of a rank's rows."""
         return [subset.summarise_first(rank) for subset in self.subsets]
 
-    def announce(self, rank: int, forged: list[Summary] | None = None) -> bytes:
-        """Return the seal of a rank's first summaries, which a Byzantine rank may have ``forged``."""
-        self.first_summaries[rank] = forged or self.summarise_first(rank)
+    def announce(self, rank: int, forged_summaries: list[Summary] | None = None) -> bytes:
+        """Seal a rank's first summaries, or a Byzantine rank's ``forged_summaries``, and return the announcement."""
+        self.first_summaries[rank] = forged_summaries or self.summarise_first(rank)
         payload = write_summaries(self.first_summaries[rank])
         return self.codec.seals.announce(self._authors[rank], payload, signs=self.schedule.passes > 1)
 
     def accept(self, announcements: Sequence[bytes]) -> None:
-        """Keep what all ranks have announced before round 0."""
+        """Store the announcements of all ranks before round 0. An empty one means that no summary follows."""
         self.codec.seals.accept(announcements)
         self.withholding = frozenset(rank for rank, announcement in enumerate(announcements) if not announcement)
 
     def issue_first(self, rank: int) -> list[Record]:
-        """Return the record of the summaries that a rank has sealed."""
+        """Return a list with the record of a rank's sealed summaries, or an empty list if it shares nothing."""
         records = self.issue(rank, self.first_summaries.get(rank, ()), 0)
         self._first_headers.update(record.header for record in records)
         return records
 
     def issue(self, rank: int, summaries: Sequence[Summary], pass_number: int) -> list[Record]:
-        """Return a record of a rank of this process; none if the rank has announced that it shares nothing."""
+        """Return a list with the record of a rank of this process, or an empty list if the rank shares nothing."""
         if rank not in self.codec.seals.origins:
             return []
         return [self.codec.write(self.codec.seals.issue(self._authors[rank], write_summaries(summaries), pass_number))]
 
-    def receive(self, rank: int, inbox: Inbox, known: Collection[bytes]) -> list[Record]:
-        """Return the authentic records in a rank's messages that it keeps and whose headers are not ``known``."""
+    def receive(self, rank: int, inbox: Inbox, known_headers: Collection[bytes]) -> list[Record]:
+        """Return the authentic records with new headers in a rank's ``inbox``, of the tasks that the rank keeps."""
         slots = self.codec.unpack(inbox, self.schedule.slots)
-        return self.codec.read_new(slots, self.selection.find_kept(rank), range(self.schedule.passes), known)
+        return self.codec.read_new(slots, self.selection.find_kept(rank), range(self.schedule.passes), known_headers)
 
     def find_reachable(self, rank: int) -> frozenset[int]:
-        """Return the tasks that a rank keeps and whose records get to it around the ``droppers``."""
-        kept = self.selection.find_kept(rank)
+        """Return the tasks that a rank keeps and whose records can reach it despite the ``droppers``."""
+        kept_tasks = self.selection.find_kept(rank)
         if not self.droppers:
-            return kept
+            return kept_tasks
         if rank not in self._reachable:
             colluders = self.byzantine - self.silent
-            if rank in self.droppers:  # It hears all that its neighbours hear, which may be known already.
+            if rank in self.droppers:  # It receives all that its neighbours do, whose results may be cached.
                 neighbours = set(self.selection.links.sources_of(rank)) - self.droppers
-                return frozenset().union(kept & colluders, *map(self.find_reachable, neighbours))
+                return frozenset().union(kept_tasks & colluders, *map(self.find_reachable, neighbours))
             relays = self.selection.find_linked(rank, set(range(self.selection.links.size)) - self.droppers)
-            self._reachable.update(dict.fromkeys(relays, kept & (relays | colluders)))
+            self._reachable.update(dict.fromkeys(relays, kept_tasks & (relays | colluders)))
         return self._reachable[rank]
 
     def keep_connected(self, rank: int, records: list[Record]) -> list[Record]:
-        """Return the records that count for a rank: if many are missing, those of the tasks that are linked to it.
+        """Return all ``records``, or, if many are missing, only those of the tasks that are connected to the rank.
 
-        Liars that cut a graph can pass on the records of all other liars, who would then outnumber the honest tasks of
-        a component. An honest relay sends its own record too, so a task beyond the missing ones was let through by a
-        liar.
+        Attackers that cut a graph can pass on the records of all other attackers, who would then outnumber the honest
+        tasks of a component. An honest relay sends its own record too, so a task beyond the missing ones was let
+        through by an attacker.
         """
-        kept = self.selection.find_kept(rank)
+        kept_tasks = self.selection.find_kept(rank)
         origins = {record.origin for record in records}
-        if len(origins) / max(len(kept - self.withholding), 1) >= ENOUGH_ARRIVED or self.selection.is_sample:
+        if len(origins) / max(len(kept_tasks - self.withholding), 1) >= ENOUGH_ARRIVED or self.selection.is_sample:
             return records
-        linked = self.selection.find_linked(rank, origins | self.withholding)
-        return [record for record in records if record.origin in linked]
+        connected_tasks = self.selection.find_linked(rank, origins | self.withholding)
+        return [record for record in records if record.origin in connected_tasks]
 
-    def conclude(self, records: Sequence[Record], kept: Collection[int], index: int) -> Conclusions:
-        """Return the conclusions about the subset at ``index``, for ranks that want these ``kept`` tasks."""
+    def conclude(self, records: Sequence[Record], kept_tasks: Collection[int], index: int) -> Conclusions:
+        """Fit the population to the summaries of the subset at ``index``, for ranks that keep the ``kept_tasks``."""
         subset = self.subsets[index]
         records = [record.select(index) for record in records]
-        withheld = {record.origin for record in records if index and not (record.pass_number or record.summary.rows)}
-        records = [record for record in records if record.origin not in withheld]
+        withholding_ranks = {
+            record.origin for record in records if index and not (record.pass_number or record.summary.rows)
+        }
+        records = [record for record in records if record.origin not in withholding_ranks]
         for record in records:
-            own = subset.find_shared(record.origin) if record.header in self._first_headers else None
-            is_true = own and self.first_summaries[record.origin][index] is own.rows
-            if own and is_true and own.pseudo_rows and own.pseudo_rows.x.any():
-                vars(record)["pseudo_rows"] = own.pseudo_rows  # It need not be factorised again.
+            local_task = subset.find_shared(record.origin) if record.header in self._first_headers else None
+            is_unforged = local_task and self.first_summaries[record.origin][index] is local_task.rows
+            if local_task and is_unforged and local_task.pseudo_rows and local_task.pseudo_rows.x.any():
+                vars(record)["pseudo_rows"] = local_task.pseudo_rows  # It need not be factorised again.
         factorise_records(records)
-        return Conclusions(records, sorted(kept), subset.design, self.withholding | withheld)
+        return Conclusions(records, sorted(kept_tasks), subset.design, self.withholding | withholding_ranks)
 
     def conclude_all(self, rank: int, records: Sequence[Record], passes: int) -> list[Conclusions]:
-        """Return the conclusions about each subset from a rank's own records of the first ``passes``."""
+        """Return the conclusions for each subset from the ``records`` that a rank holds of the first ``passes``.
+
+        The latest results are cached, so that ranks with the same records share them.
+        """
         records = self.keep_connected(rank, [record for record in records if record.pass_number < passes])
-        kept = self.selection.find_kept(rank)
-        key = (frozenset(record.header for record in records), kept)
+        kept_tasks = self.selection.find_kept(rank)
+        key = (frozenset(record.header for record in records), kept_tasks)
         conclusions = self._conclusions.pop(key, None) or [
-            self.conclude(records, kept, index) for index in range(len(self.subsets))
+            self.conclude(records, kept_tasks, index) for index in range(len(self.subsets))
         ]
         self._conclusions[key] = conclusions
         if len(self._conclusions) > REMEMBERED_FITS:
@@ -167,7 +176,7 @@ class Session:
     def fit_own(
         self, subset: Subset, conclusions: Conclusions, ranks: Sequence[int], passes: int
     ) -> Sequence[tuple[Prior, OwnModel] | None]:
-        """Return the prior and the posterior of each of these ranks; None where there is no population."""
+        """Return the prior and the posterior of each of these ranks, or None for each if the population has no fit."""
         if conclusions.fit is None:
             return [None] * len(ranks)
         is_last = passes == self.schedule.passes
@@ -183,9 +192,10 @@ class Session:
         return [prior._replace(dispersion=fit.dispersion, has_majority=fit.has_majority) for prior in priors]
 
     def keeps_population(self, rank: int, conclusions: Conclusions) -> bool:
-        """Return whether a rank keeps what it knows about all tasks, which grows with their number.
+        """Return whether a rank keeps the inference on all tasks, whose size grows with their number.
 
-        In a large run only those honest ranks of a process do that know more than all before them.
+        In a large run, an honest rank keeps it only if more summaries have reached it than any earlier rank of its
+        process, with ties going to the lower rank. The call records the best such rank.
         """
         size = self.to_classes.shape[0]
         population_bytes = 24 * size**2 + (8 * size + 44) * self.selection.count

@@ -1,11 +1,11 @@
-"""Processes that can all read the whole table divide the populations of the folds among themselves.
+"""The division of the cross-validation folds' population fits among processes that can all read the whole table.
 
 Theory of operation
 -------------------
 Of a fold's population, a rank needs only its own prior. With m the smaller of the numbers of folds and of processes,
 process p fits the folds that equal p modulo m, and asks one neighbour for each other remainder. That neighbour
-answers if it holds the same records, so the priors have the bits that p would compute. A fold for which no usable
-answer arrives is fitted by p itself.
+answers if it holds the same records, so the priors are bitwise equal to those that p would compute. A fold for which no
+usable answer arrives is fitted by p itself.
 
 A false answer can spoil the cross-validated error and nothing else. Each process fits the population of all rows
 itself, and only the last pass is shared, after which nothing is signed.
@@ -33,40 +33,49 @@ from dmtl.network.weights import Links
 __all__ = ["SharedFolds"]
 
 _VECTORS = 7
-"""Of a prior: the mean, the attested sizes, the reaches, three for common slopes, and the columns' variances."""
+"""The vectors of a ``Prior``: the mean, the attested sizes, the reaches, three common slopes and the column variances.
+"""
 _OTHER_BYTES = 256
-"""Room for all of a prior but these vectors and its two covariances."""
+"""The bytes reserved for the fields of a prior other than its vectors and its two covariances."""
 
 
 class SharedFolds:
-    """The part of one process in fitting the folds."""
+    """One process's share of the fits of the folds, and its exchange of priors with the neighbouring processes."""
 
-    def __init__(self, session: Session, process: NDArray[np.int64], links: Links, own: int, most_bytes: int) -> None:
-        """``links`` join the processes, of which this is ``own``. A message may have at most ``most_bytes``."""
+    def __init__(
+        self, session: Session, process_of_rank: NDArray[np.int64], links: Links, own_process: int, max_bytes: int
+    ) -> None:
+        """Plan the folds and the message size of ``own_process``.
+
+        ``links`` is the graph of the processes. A message may have at most ``max_bytes``.
+        """
         self._session = session
-        self._process = process
-        self._own = own
-        self._neighbours = links.sources_of(own)
+        self._process = process_of_rank
+        self._own = own_process
+        self._neighbours = links.sources_of(own_process)
         size = session.design.parameters
-        prior_bytes = int(np.bincount(process).max()) * (8 * size * (2 * size + _VECTORS) + _OTHER_BYTES)
-        is_shared = session.shares_folds and links.size > 1 and prior_bytes <= most_bytes
+        prior_bytes = int(np.bincount(process_of_rank).max()) * (8 * size * (2 * size + _VECTORS) + _OTHER_BYTES)
+        is_shared = session.shares_folds and links.size > 1 and prior_bytes <= max_bytes
         self._folds = [index for index, subset in enumerate(session.subsets) if subset.kind == "fold" and is_shared]
         self._period = max(min(len(self._folds), links.size), 1)
-        self.message_bytes = min((1 + MOST_CAMPS) * prior_bytes, most_bytes) if self._folds else 0
+        self.message_bytes = min((1 + MOST_CAMPS) * prior_bytes, max_bytes) if self._folds else 0
         self._example: Prior | None = None
         """A prior of this process, whose shapes those of its neighbours must have."""
 
     def fit(self, records: Sequence[Record], kept: Collection[int], swap: Swap) -> dict[int, list[Vec]]:
         """Return the models of this process's ranks for some folds, by the index of the subset.
 
-        All processes call it. One whose ranks do not all count the same ``records`` passes none, and gets no models.
+        ``kept`` are the tasks whose records these ranks keep. All processes must call this method. A process whose
+        ranks do not all use the same ``records`` passes no records, and gets no models.
         """
         if not self._folds:
             return {}
         digest = hashlib.sha256(hash_records(records) + repr(sorted(kept)).encode()).digest()
         helpers = self._choose_helpers() if records else set()
         requests = swap([digest if neighbour in helpers else b"" for neighbour in self._neighbours])
-        clients = {neighbour for neighbour, asked in zip(self._neighbours, requests, strict=True) if asked == digest}
+        clients = {
+            neighbour for neighbour, request in zip(self._neighbours, requests, strict=True) if request == digest
+        }
         models: dict[int, list[Vec]] = {}
         for start in range(0, len(self._folds), self._period):
             folds = dict(enumerate(self._folds[start : start + self._period]))
@@ -79,20 +88,23 @@ class SharedFolds:
                     models[index] = self._fit_models(index, priors, conclusions.arrived_share)
                     answers = {client: self._write_priors(conclusions, client) for client in clients}
                 del conclusions  # Only one fit is in memory at a time.
-            received = swap([answers.get(neighbour, b"") for neighbour in self._neighbours])
-            for neighbour, answer in zip(self._neighbours, received, strict=True):
+            replies = swap([answers.get(neighbour, b"") for neighbour in self._neighbours])
+            for neighbour, answer in zip(self._neighbours, replies, strict=True):
                 if neighbour in helpers and (index := folds.get(neighbour % self._period)):
                     # Hostile numbers can break the arithmetic.
                     with suppress(ValueError, ArithmeticError, np.linalg.LinAlgError), np.errstate(all="ignore"):
-                        fitted = self._fit_models(index, *self._read_priors(answer))
-                        models[index] = list(np.asarray_chkfinite(fitted))
+                        fold_models = self._fit_models(index, *self._read_priors(answer))
+                        models[index] = list(np.asarray_chkfinite(fold_models))
         return models
 
     def _choose_helpers(self) -> set[int]:
-        """Return one neighbour for each remainder but the own: the next after this process, which spreads the load."""
-        farthest_first = sorted(self._neighbours, key=lambda neighbour: (neighbour > self._own, -neighbour))
-        by_remainder = {neighbour % self._period: neighbour for neighbour in [*farthest_first, self._own]}
-        return set(by_remainder.values()) - {self._own}
+        """Return the neighbours that fit folds for this process, one for each remainder other than its own.
+
+        Of several with the same remainder, the next after this process is chosen, which spreads the load.
+        """
+        ordered_neighbours = sorted(self._neighbours, key=lambda neighbour: (neighbour > self._own, -neighbour))
+        process_by_remainder = {neighbour % self._period: neighbour for neighbour in [*ordered_neighbours, self._own]}
+        return set(process_by_remainder.values()) - {self._own}
 
     def _list_ranks(self, process: int) -> list[int]:
         ranks: list[int] = np.flatnonzero(self._process == process).tolist()
@@ -102,12 +114,13 @@ class SharedFolds:
         return self._session.list_priors(conclusions, self._list_ranks(process), is_last=True)
 
     def _fit_models(self, index: int, priors: Sequence[Prior], arrived_share: float) -> list[Vec]:
+        """Return the models of this process's ranks for the subset at ``index``, under these ``priors``."""
         session = self._session
         posteriors = session.subsets[index].fit_own(self._list_ranks(self._own), priors, arrived_share, is_last=True)
         return [session.to_classes @ posterior.model for posterior in posteriors]
 
     def _write_priors(self, conclusions: Conclusions, process: int) -> bytes:
-        """Return the arrived share and the priors of a process's ranks; nothing if they do not fit into a message."""
+        """Encode the arrived share and the priors of a process's ranks, or return no bytes if they exceed a message."""
         assert self._example
         rows = [row for prior in self._list_priors(conclusions, process) for row in _flatten(prior)]
         table = np.array(rows, _describe_row(self._example))
@@ -115,7 +128,7 @@ class SharedFolds:
         return message if len(message) <= self.message_bytes else b""
 
     def _read_priors(self, message: bytes) -> tuple[list[Prior], float]:
-        """Return what ``_write_priors`` has written for this process; raise ValueError for anything else."""
+        """Decode the priors of this process's ranks and the arrived share. Raise ValueError if that fails."""
         if self._example is None:
             raise ValueError("the shapes of a prior are unknown")
         numbers = np.asarray_chkfinite(np.frombuffer(message))
@@ -137,12 +150,13 @@ class SharedFolds:
 
 
 def _flatten(prior: Any) -> Iterator[tuple[Any, ...]]:
-    """Yield the fields of the rivals of a prior, and then its own with the number of these rivals."""
+    """Yield the rivals of a prior and then the prior itself, each with ``rivals`` replaced by their number."""
     for rival in prior.rivals:
         yield from _flatten(rival)
     yield prior._replace(rivals=len(prior.rivals))
 
 
 def _describe_row(example: Prior) -> np.dtype[np.void]:
+    """Return the structured dtype of a flattened prior that has the shapes of ``example``."""
     fields = zip(Prior._fields, next(_flatten(example)), strict=True)
     return np.dtype([(name, np.float64, np.shape(field)) for name, field in fields])

@@ -32,17 +32,17 @@ class TestRows(NamedTuple):
 
 @dataclass(eq=False)
 class Subset:
-    """What the ranks of one process compute from one subset of their rows."""
+    """One subset of the rows, with the local tasks that the ranks of one process build from it."""
 
     kind: Literal["all", "complete", "fold"]
     design: Design
     own_tasks: dict[int, OwnTask] = field(default_factory=dict)
     substitutes: dict[int, OwnTask | None] = field(default_factory=dict)
-    """For a rank that may not disclose its rows of this subset, those that it summarises instead, if any."""
+    """For each rank that may not disclose its rows of this subset, the task that it summarises instead, or None."""
     test_rows: dict[int, Callable[[], TestRows]] = field(default_factory=dict)
-    """Of a fold. They are taken when they are predicted, which saves memory."""
+    """For a fold, a function for each rank that returns its test rows. Taking them only when needed saves memory."""
     pooled: Vec | None = None
-    """Of a fold, one model for the training rows of all tasks; None if they have different scales."""
+    """For a fold, one model for the training rows of all tasks, or None if the tasks have different scales."""
 
     def fit_own(
         self, ranks: Sequence[int], priors: Sequence[Prior], arrived_share: float, is_last: bool
@@ -51,12 +51,12 @@ class Subset:
         return fit_own_tasks([self.own_tasks[rank] for rank in ranks], priors, arrived_share, is_last)
 
     def find_shared(self, rank: int) -> OwnTask | None:
-        """Return the rows that a rank summarises."""
+        """Return the local task whose summary a rank sends, or None if the rank withholds this subset."""
         return self.substitutes.get(rank, self.own_tasks[rank])
 
     def summarise_first(self, rank: int) -> Summary:
         """Return the summary of a rank's first pass, which has no rows if the rank withholds it."""
-        if shared := self.find_shared(rank):
-            return shared.first_summary
+        if disclosed_task := self.find_shared(rank):
+            return disclosed_task.first_summary
         size = self.design.parameters
         return Summary(np.zeros((size, size)), np.zeros(size), 0.0, 0, np.zeros(self.design.dispersion_numbers))
