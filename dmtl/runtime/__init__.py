@@ -1,1 +1,1 @@
-"""How a run is carried out: on MPI ranks or in one process, with signals and checkpoints."""
+"""The execution of a run on MPI ranks or in one process, with signals and checkpoints."""

@@ -1,4 +1,4 @@
-"""Lets a host without any file of a run replace a lost one, by giving it the configuration that the others have."""
+"""Lets a host without any files of a run replace a lost host, by sending it the run's configuration."""
 
 from __future__ import annotations
 
@@ -20,32 +20,40 @@ from dmtl.runtime.backend import Backend
 __all__ = ["SharedSettings"]
 
 _WORDS_AT_ONCE = 256
-"""The most numbers that a process can give to one gather. Each carries four bytes."""
+"""The largest count of numbers that a process can pass to one gather. Each number carries four bytes."""
 
 
 class SharedSettings:
     """The configuration of a resumed run, for the processes whose folder lacks it."""
 
     def __init__(self, folder: Path, backend: Backend, is_forced: bool) -> None:
-        """Find out which processes lack it, and with the user's consent send it to them; collective."""
+        """Find the processes that lack the configuration, and send it to them if any has ``--force``.
+
+        All processes must call this together.
+        """
         self._path = folder / "config.toml"
         self._received = b""
-        own = b""
+        compressed_config = b""
         with suppress(OSError):
-            own = zlib.compress(read_regular(self._path, LARGEST_CONFIG))
+            compressed_config = zlib.compress(read_regular(self._path, LARGEST_CONFIG))
         is_missing = not self._path.exists()
-        answers = backend.gather([int(is_forced), int(is_missing), len(own)])
-        forced, missing, sizes = np.array([answer if len(answer) == 3 else [0, 0, 0] for answer in answers]).T
-        self.is_forced = bool(forced.any())
+        answers = backend.gather([int(is_forced), int(is_missing), len(compressed_config)])
+        force_flags, missing_flags, sizes = np.array(
+            [answer if len(answer) == 3 else [0, 0, 0] for answer in answers]
+        ).T
+        self.is_forced = bool(force_flags.any())
         """Whether the command of any process has ``--force``."""
         self.is_needed = is_missing and bool(sizes.any())
-        """Whether this process lacks what another one has."""
-        if self.is_forced and missing.any() and sizes.any():
+        """Whether this process lacks the configuration, and another process has it."""
+        if self.is_forced and missing_flags.any() and sizes.any():
             sender = int(np.flatnonzero(sizes)[0])
-            self._received = _broadcast(backend, own, sender, min(int(sizes[sender]), LARGEST_CONFIG))
+            self._received = _broadcast(backend, compressed_config, sender, min(int(sizes[sender]), LARGEST_CONFIG))
 
     def write(self) -> None:
-        """Put it into the folder of this process; raise ResultsError without consent, or if that fails."""
+        """Write the received configuration into the folder of this process.
+
+        Raises ResultsError if no process has ``--force``, or if the configuration has not arrived or cannot be written.
+        """
         folder = self._path.parent
         if not self.is_forced:
             raise ResultsError(
@@ -62,9 +70,9 @@ class SharedSettings:
                 file.write(text)
 
 
-def _broadcast(backend: Backend, own: bytes, sender: int, size: int) -> bytes:
-    """Return the first ``size`` bytes of the ``own`` content of the sending process; collective."""
-    words = np.frombuffer(own[:size].ljust(size + -size % 4, b"\0"), "<u4").tolist()
-    blocks = [words[first : first + _WORDS_AT_ONCE] for first in range(0, len(words), _WORDS_AT_ONCE)]
-    received = [word % 2**32 for block in blocks for word in backend.gather(block)[sender]]
-    return np.array(received, "<u4").tobytes()[:size]
+def _broadcast(backend: Backend, content: bytes, sender: int, size: int) -> bytes:
+    """Return the first ``size`` bytes of the ``content`` of the process ``sender``. The call is collective."""
+    words = np.frombuffer(content[:size].ljust(size + -size % 4, b"\0"), "<u4").tolist()
+    blocks = [words[start : start + _WORDS_AT_ONCE] for start in range(0, len(words), _WORDS_AT_ONCE)]
+    sender_words = [word % 2**32 for block in blocks for word in backend.gather(block)[sender]]
+    return np.array(sender_words, "<u4").tobytes()[:size]

@@ -1,6 +1,7 @@
-"""The messages between processes with several ranks. They differ in length, so each begins with that of its content.
+"""The framing of messages between processes that have several ranks.
 
-All have equally long buffers, of which a transport needs to send only the part in use.
+These messages differ in length, so each begins with the length of its content. All have equally long buffers, of which
+a transport needs to send only the part in use.
 """
 
 from __future__ import annotations
@@ -18,12 +19,15 @@ LENGTH_BYTES = 8
 
 
 def measure_frame(content_bytes: int, dtype: DTypeLike) -> tuple[int, int]:
-    """Return the shape of a buffer. Its last number stays free, because it must not look like silence."""
+    """Return the shape of the buffer for a content of up to ``content_bytes`` bytes.
+
+    The last number of the buffer stays unused, so that no content can look like the mark of a missing message.
+    """
     return 1, ceil((LENGTH_BYTES + content_bytes) / np.dtype(dtype).itemsize) + 1
 
 
 def reserve_content(message: Mat, length: int) -> memoryview:
-    """Give the content of a message (1, d) a length in bytes, and return it for writing."""
+    """Set the length in bytes of the content of a message (1, d), and return a writable view of the content."""
     message.data.cast("B")[:LENGTH_BYTES] = length.to_bytes(LENGTH_BYTES, "little")
     return view_content(message)
 

@@ -1,4 +1,8 @@
-"""Compares the honest models of an attacked run with those of its silent twin, for the nodes of one process."""
+"""Measures the influence of an attack on the honest models of one process.
+
+The models of the attacked run are compared with those of its silent twin, the same run with Byzantine ranks that send
+nothing.
+"""
 
 from __future__ import annotations
 
@@ -21,25 +25,32 @@ from dmtl.tasks.rows import RowTask
 __all__ = ["Shifts", "measure_influences"]
 
 _METRICS = ("test_deviance", "test_rmse", "test_loss", "loss")
-"""The share of wrong classes is recorded beside these, because a single test row can double it."""
+"""The metrics that may be compared, in order of preference.
+
+The classification error is only recorded beside them, because a single test row can double it.
+"""
 _LARGEST = 1e30
-"""Stands for infinity and NaN, which JSON lacks."""
+"""The number that replaces infinity and NaN, which JSON cannot store."""
 
 
 class Shifts:
-    """For each node, the largest distance of its two models, over the distance that the silent one had covered."""
+    """Tracks how far the attack has moved each node's model from the model of its silent twin.
 
-    def __init__(self, starts: Sequence[NodeState]) -> None:
-        self._shape = len(starts), max(len(state.x) for state in starts)
+    ``travelled`` is the largest distance of the twin's model from its start so far. ``largest`` is the maximum over the
+    rounds of the distance between the two models, divided by ``travelled``.
+    """
+
+    def __init__(self, initial_states: Sequence[NodeState]) -> None:
+        self._shape = len(initial_states), max(len(state.x) for state in initial_states)
         self._rows = WeakKeyDictionary[NodeBatch, NDArray[np.intp]]()
-        self._starts = self._stack_models(starts)
-        self.travelled: Vec = np.zeros(len(starts))
-        self.largest: Vec = np.zeros(len(starts))
+        self._starts = self._stack_models(initial_states)
+        self.travelled: Vec = np.zeros(len(initial_states))
+        self.largest: Vec = np.zeros(len(initial_states))
 
-    def update(self, attacked: Sequence[NodeState], silent: Sequence[NodeState]) -> None:
-        """Compare the models of one round."""
-        moves = self._stack_models(silent)
-        gaps = self._stack_models(attacked)
+    def update(self, attacked_states: Sequence[NodeState], twin_states: Sequence[NodeState]) -> None:
+        """Compare the attacked models of one round with those of the twin, and update the maxima."""
+        moves = self._stack_models(twin_states)
+        gaps = self._stack_models(attacked_states)
         gaps -= moves
         moves -= self._starts
         distances = np.sqrt(np.vecdot(gaps, gaps))
@@ -53,30 +64,36 @@ class Shifts:
             states = States({row: row for row in range(len(states))}, dict(enumerate(states)), (), 0)
         for rank, state in states.single.items():
             models[states.indices[rank], : len(state.x)] = state.x
-        for part in states.batched:
-            if part.batch not in self._rows:
-                self._rows[part.batch] = np.array([states.indices[node.view.rank] for node in part.batch.nodes])
-            rows = self._rows[part.batch]
-            block = rows_of(part.together.x, len(rows)) if part.together else np.array([one.x for one in part.separate])
+        for batch_states in states.batched:
+            if batch_states.batch not in self._rows:
+                self._rows[batch_states.batch] = np.array(
+                    [states.indices[node.view.rank] for node in batch_states.batch.nodes]
+                )
+            rows = self._rows[batch_states.batch]
+            block = (
+                rows_of(batch_states.together.x, len(rows))
+                if batch_states.together
+                else np.array([member_state.x for member_state in batch_states.separate])
+            )
             models[rows, : block.shape[1]] = block
         return models
 
 
-def measure_influences(attacked: Evaluation, silent: Evaluation, shifts: Vec) -> list[Influence]:
-    """Return the influence on each node: on its test error, or on its training loss if it has no test rows."""
+def measure_influences(attacked_evaluation: Evaluation, twin_evaluation: Evaluation, shifts: Vec) -> list[Influence]:
+    """Return the influence of the attack on each node's test error, or on its training loss if it has no test rows."""
     influences = []
-    row_losses = attacked.of_all(_list_test_losses), silent.of_all(_list_test_losses)
-    for shift, numbers, silent_numbers, losses, silent_losses in zip(
-        shifts.tolist(), attacked.numbers, silent.numbers, *row_losses, strict=True
+    row_losses = attacked_evaluation.of_all(_list_test_losses), twin_evaluation.of_all(_list_test_losses)
+    for shift, metrics, twin_metrics, losses, twin_losses in zip(
+        shifts.tolist(), attacked_evaluation.numbers, twin_evaluation.numbers, *row_losses, strict=True
     ):
-        metric = next(name for name in _METRICS if name in numbers)
-        errors = _make_finite(numbers[metric]), _make_finite(silent_numbers[metric])
+        metric = next(name for name in _METRICS if name in metrics)
+        errors = _make_finite(metrics[metric]), _make_finite(twin_metrics[metric])
         # The logarithm of a root is half that of the mean square.
-        uncertainty = _estimate_uncertainty(losses, silent_losses) / (2 if metric == "test_rmse" else 1)
-        rates = None
-        if "test_error" in numbers and metric != "test_deviance":
-            rates = _make_finite(numbers["test_error"]), _make_finite(silent_numbers["test_error"])
-        influences.append(Influence(_make_finite(shift), metric, *errors, uncertainty, len(losses), rates))
+        uncertainty = _estimate_uncertainty(losses, twin_losses) / (2 if metric == "test_rmse" else 1)
+        error_rates = None
+        if "test_error" in metrics and metric != "test_deviance":
+            error_rates = _make_finite(metrics["test_error"]), _make_finite(twin_metrics["test_error"])
+        influences.append(Influence(_make_finite(shift), metric, *errors, uncertainty, len(losses), error_rates))
     return influences
 
 
@@ -85,19 +102,20 @@ def _list_test_losses(node: Node, state: NodeState) -> Any:
     return task.test_losses(state.x) if isinstance(task, RowTask) else ()
 
 
-def _estimate_uncertainty(losses: Sequence[float], silent_losses: Sequence[float]) -> float:
+def _estimate_uncertainty(losses: Sequence[float], twin_losses: Sequence[float]) -> float:
     """Return the standard error of the log ratio of two mean losses on the same rows, by the jackknife."""
-    pairs = np.array([losses, silent_losses], np.float64)
+    pairs = np.array([losses, twin_losses], np.float64)
     count = len(losses)
-    if count < 2:  # With one row, all of the ratio may be chance.
-        spread = np.abs(np.log(pairs[0] / pairs[1])).sum()
+    if count < 2:  # With one row, the whole ratio may be due to chance.
+        standard_error = np.abs(np.log(pairs[0] / pairs[1])).sum()
     else:
-        others = pairs.sum(axis=1, keepdims=True) - pairs
-        ratios = np.log(others[0] / others[1])
-        ratios -= ratios.sum() / count
-        spread = sqrt(ratios.dot(ratios) * (count - 1) / count)
-    # Pi is the spread for a single row with independent normal residuals. NaN comes from losses of 0 or infinity.
-    return 0.0 if isnan(spread) else min(float(spread), pi)
+        leave_one_out_sums = pairs.sum(axis=1, keepdims=True) - pairs
+        log_ratios = np.log(leave_one_out_sums[0] / leave_one_out_sums[1])
+        log_ratios -= log_ratios.sum() / count
+        standard_error = sqrt(log_ratios.dot(log_ratios) * (count - 1) / count)
+    # Pi is the standard error for a single row with independent normal residuals. NaN comes from losses of 0 or
+    # infinity.
+    return 0.0 if isnan(standard_error) else min(float(standard_error), pi)
 
 
 def _make_finite(number: float) -> float:

@@ -1,4 +1,4 @@
-"""Drive the nodes of a process whose method takes its rounds for all of them at once; see ``core._joint``."""
+"""Drives the nodes of a process whose method steps all of them together; see ``core._joint``."""
 
 from __future__ import annotations
 
@@ -21,22 +21,22 @@ class JointNodes:
     """The nodes of one process, and their method's ``JointRounds``."""
 
     def __init__(self, nodes: Sequence[Node], process: NDArray[np.int64]) -> None:
-        """``process`` (n,) has the process of each rank of the run."""
-        kind = nodes[0].algorithm._joint_rounds()
-        assert kind is not None
-        self._rounds = kind([Member(node.algorithm, node.task, node.view) for node in nodes], process)
+        """Prepare the joint rounds of the ``nodes``. ``process`` (n,) holds the process of each rank of the run."""
+        rounds_class = nodes[0].algorithm._joint_rounds()
+        assert rounds_class is not None
+        self._rounds = rounds_class([Member(node.algorithm, node.task, node.view) for node in nodes], process)
         self._dtype = np.dtype(nodes[0].dtype)
         self._room: Block | None = None
         self.message_shape = measure_frame(self._rounds.message_bytes, self._dtype)
-        """Of the messages between two processes."""
+        """The shape of the messages between two processes."""
 
         @cache
-        def make_inbox(sources: int) -> Inbox:
-            block = np.zeros((1 + sources, *nodes[0].message_shape), nodes[0].dtype)
-            return inbox_of(block, np.zeros(sources, np.int64))
+        def make_empty_inbox(source_count: int) -> Inbox:
+            block = np.zeros((1 + source_count, *nodes[0].message_shape), nodes[0].dtype)
+            return inbox_of(block, np.zeros(source_count, np.int64))
 
-        self._inboxes = [make_inbox(len(node.view.sources)) for node in nodes]
-        """Without content, and with no message missing."""
+        self._inboxes = [make_empty_inbox(len(node.view.sources)) for node in nodes]
+        """A placeholder inbox for each node, which holds zeros and marks no message as missing."""
 
     def play(self, states: Sequence[NodeState], exchange: Exchange | None = None) -> list[NodeState]:
         """Return the states after one round. A process that has all ranks needs no ``exchange``."""

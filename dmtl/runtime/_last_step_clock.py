@@ -16,11 +16,11 @@ __all__ = ["LastStepClock"]
 
 _RANKS_PER_TRIAL = 50
 _MOST_TRIALS = 20
-"""To predict the time, one of so many ranks tries the step early, up to this number."""
+"""To predict the time, one in ``_RANKS_PER_TRIAL`` ranks tries the last step early, but at most this many ranks."""
 
 
 class LastStepClock(Observer):
-    """Tells the ``observers`` how long the last steps of a process will take, and then how far they are."""
+    """Reports to the ``observers`` the predicted time of the last steps of a process, and then their progress."""
 
     def __init__(self, nodes: Sequence[Node], has_twin: bool, observers: Sequence[Observer]) -> None:
         self._total = (1 + has_twin) * sum(not getattr(node.algorithm, "skips_last_step", False) for node in nodes)
@@ -31,32 +31,35 @@ class LastStepClock(Observer):
         self._seconds = 0.0
 
     def watch(self) -> AbstractContextManager[None]:
-        """Return a block in which the last steps are timed."""
+        """Return a context manager within which the last steps are timed."""
         return watch_last_steps(self._time_step)
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
-        """Predict the time once, if the run is long enough to show it and the ranks have heard their neighbours."""
-        trials = min(len(evaluation.nodes) // _RANKS_PER_TRIAL, _MOST_TRIALS)
-        if self._trials or self._done or not (trials and evaluation.round) or monotonic() - self._began < LONG:
+        """Predict the time of the last steps once, by trying them on a sample of the nodes.
+
+        This happens only after the first round, and only if the run has lasted long enough to show its progress.
+        """
+        trial_count = min(len(evaluation.nodes) // _RANKS_PER_TRIAL, _MOST_TRIALS)
+        if self._trials or self._done or not (trial_count and evaluation.round) or monotonic() - self._began < LONG:
             return
-        self._trials = trials
-        indices = [trial * len(evaluation.nodes) // trials for trial in range(trials)]
+        self._trials = trial_count
+        indices = [trial * len(evaluation.nodes) // trial_count for trial in range(trial_count)]
         sample = [(evaluation.nodes[index], evaluation.states[index]) for index in indices]
-        began = monotonic()
+        start_time = monotonic()
         # The step is pure, and its result is dropped. A failure on these early models must not end the run.
         with watch_last_steps(nullcontext), suppress(ArithmeticError, ValueError):
             for node, state in sample:
                 node.algorithm._finish(state.model, node.task)
-            self._seconds = monotonic() - began
+            self._seconds = monotonic() - start_time
             self._report()
 
     @contextmanager
     def _time_step(self) -> Iterator[None]:
-        began = monotonic()
+        start_time = monotonic()
         yield
-        if self._done < self._total:  # A batch may repeat the step of a member to check its bits.
+        if self._done < self._total:  # A batch may repeat the step of a member to check its result.
             self._done += 1
-            self._seconds += monotonic() - began
+            self._seconds += monotonic() - start_time
             self._report()
 
     def _report(self) -> None:

@@ -5,13 +5,14 @@ members have the same method, screen, class of task and of attack, and condition
 
 Single nodes are the reference, and a batch falls back to them in these ways:
 
-* The screen, the attack and each function of the task divide the members for themselves if they must, while the rest
-  of the round stays batched.
+* The screen, the attack and each function of the task split the members into smaller groups if they must, while the
+  rest of the round stays batched.
 * If members take different branches in the method, the step is repeated in smaller batches and on single nodes, and the
   states are joined again. A batch of several degrees that needs this in most rounds is replaced by one for each degree.
 * After any other exception all members step alone, and the pause before the next attempt doubles. A real error in a
   method is therefore raised by a single node, with its usual message.
-* In the batched rounds 1, 2, 4, 8 ... one member also steps alone. If any bit differs, the batch is abandoned.
+* In the batched rounds 1, 2, 4, 8 ... one member also steps alone. Unless its result is bitwise equal, the batch is
+  abandoned.
 
 ``experiment/_batching.py`` logs every fallback, and has the switch that turns batching off.
 
@@ -69,11 +70,11 @@ def form_batches(nodes: Iterable[Node]) -> list[NodeBatch]:
 
 
 class BatchStates:
-    """The states of a batch's members: as one batched state (``together``), as a list, or as both."""
+    """The states of a batch's members: as one batched state (``together``), as a list (``separate``), or as both."""
 
-    def __init__(self, batch: NodeBatch, together: NodeState | None, separate: list[NodeState] | None = None) -> None:
+    def __init__(self, batch: NodeBatch, joined: NodeState | None, separate: list[NodeState] | None = None) -> None:
         self.batch = batch
-        self.together = together
+        self.together = joined
         if separate is not None:
             self.separate = separate
 
@@ -84,9 +85,9 @@ class BatchStates:
         view, *fields = self.together
         members = self.batch.nodes
         states = []
-        for node, (trust, *own_fields) in zip(members, from_batch((view.trust, *fields), len(members)), strict=True):
-            own_view = node.at_round(View(*node.view[:-2], trust, view.round))
-            states.append(NodeState(own_view, *own_fields))
+        for node, (trust, *member_fields) in zip(members, from_batch((view.trust, *fields), len(members)), strict=True):
+            member_view = node.at_round(View(*node.view[:-2], trust, view.round))
+            states.append(NodeState(member_view, *member_fields))
         return states
 
 
@@ -99,9 +100,9 @@ class NodeBatch:
         np.empty(_WARM_UP_BYTES, np.uint8)
         self.nodes = nodes
         self.rounds = 0
-        """The number of rounds that the members have taken together."""
+        """The number of rounds that the members have run as a batch."""
         self.failure: Exception | None = None
-        """Why the members last stepped alone."""
+        """The last exception that made the members step alone."""
         self._has_one_degree = len({(len(node.view.sources), len(node.view.targets)) for node in nodes}) == 1
         self._divided_rounds = 0
         self._rounds_until_retry = 0.0
@@ -113,14 +114,14 @@ class NodeBatch:
 
     @cached_property
     def node(self) -> BatchedNode:
-        """All members as one node."""
+        """The batched node that stands for all members."""
         from dmtl.core._batched.node import merge_nodes
 
         return merge_nodes(self.nodes, _merge_methods, self.log_fallback)
 
     @property
     def needs_one_degree(self) -> bool:
-        """Whether the members have so rarely stepped as a whole that a batch for each degree would be faster."""
+        """Whether the batch has had to be split so often that one batch for each degree would be faster."""
         return not self._has_one_degree and 2 * self._divided_rounds > 2 + self.rounds
 
     def log_fallback(self, work: str, error: Exception) -> None:
@@ -147,20 +148,22 @@ class NodeBatch:
     def send(self, states: BatchStates, inbox: Inbox | None) -> tuple[Outbox | list[Outbox], BatchStates]:
         """Return one batched outbox or an outbox for each member, and the states from which the members will step.
 
-        Only rushing attackers have an ``inbox`` yet.
+        ``inbox`` is None unless the members are rushing attackers, which receive before they send.
         """
         if self._rounds_until_retry <= 0:
             try:
-                together = states.together or self.node.join_states(make_pieces(states.separate))
-                return self._send_together(together, inbox)
+                joined_state = states.together or self.node.join_states(make_pieces(states.separate))
+                return self._send_together(joined_state, inbox)
             except Exception as error:
                 self._fall_back(error)
         self._rounds_until_retry -= 1
-        sent = list(map(Node.send, self.nodes, states.separate, from_batch(inbox, len(self.nodes))))
-        return [outbox for outbox, _ in sent], BatchStates(self, None, [state for _, state in sent])
+        outboxes_and_states = list(map(Node.send, self.nodes, states.separate, from_batch(inbox, len(self.nodes))))
+        return [outbox for outbox, _ in outboxes_and_states], BatchStates(
+            self, None, [state for _, state in outboxes_and_states]
+        )
 
     def step(self, states: BatchStates, inbox: Inbox) -> BatchStates:
-        """Return the states after these messages."""
+        """Return the states after a step with the messages in ``inbox``."""
         if states.together is not None:
             try:
                 return self._step_together(states.together, inbox)
@@ -179,33 +182,44 @@ class NodeBatch:
 
     def _send_together(self, state: NodeState, inbox: Inbox | None) -> tuple[Outbox, BatchStates]:
         arguments = (self.node, state, inbox)
-        pieces = call_in_groups(Node.send, arguments, len(self.nodes), _raise)
-        outbox, after = pieces[0].value
-        if len(pieces) > 1:
-            outbox = join_pieces(pieces, itemgetter(0))
-            after = self.node.join_states([Piece(indices, sent[1]) for indices, sent in pieces])
-        self._check_one_member(Node.send, arguments, (outbox, after), lambda sent: (sent[0], _select_carried(sent[1])))
-        return outbox, BatchStates(self, after)
+        groups = call_in_groups(Node.send, arguments, len(self.nodes), _raise)
+        outbox, new_state = groups[0].value
+        if len(groups) > 1:
+            outbox = join_pieces(groups, itemgetter(0))
+            new_state = self.node.join_states(
+                [Piece(indices, outbox_and_state[1]) for indices, outbox_and_state in groups]
+            )
+        self._check_one_member(
+            Node.send,
+            arguments,
+            (outbox, new_state),
+            lambda outbox_and_state: (outbox_and_state[0], _select_carried(outbox_and_state[1])),
+        )
+        return outbox, BatchStates(self, new_state)
 
     def _step_together(self, state: NodeState, inbox: Inbox) -> BatchStates:
         arguments = (self.node, state, inbox)
-        pieces = call_in_groups(Node.step, arguments, len(self.nodes), _raise)
-        after = self.node.join_states(pieces)
-        self._check_one_member(Node.step, arguments, after, _select_carried)
+        groups = call_in_groups(Node.step, arguments, len(self.nodes), _raise)
+        new_state = self.node.join_states(groups)
+        self._check_one_member(Node.step, arguments, new_state, _select_carried)
         self.rounds += 1
-        self._divided_rounds += len(pieces) > 1
+        self._divided_rounds += len(groups) > 1
         self._next_pause = 0
-        return BatchStates(self, after)
+        return BatchStates(self, new_state)
 
     def _check_one_member(
         self, function: Callable[..., Any], arguments: tuple[Any, ...], result: Any, select: Callable[[Any], Any]
     ) -> None:
-        """In some rounds, abandon the batch and raise BatchError unless a member gets the same result alone."""
+        """In the batched rounds 1, 2, 4, 8 ..., check that one member gets a bitwise equal result alone.
+
+        If it does not, abandon the batch and raise BatchError. ``select`` returns the parts of a result that are
+        compared.
+        """
         if (self.rounds + 1).bit_count() > 1:
             return
         index = (self.rounds + 1) % (len(self.nodes) - 1)
-        ((own_arguments, in_batch),) = pick((arguments, select(result)), np.array([index]))
-        if not _equal_bits(in_batch, select(function(*own_arguments))):
+        ((member_arguments, batched_result),) = pick((arguments, select(result)), np.array([index]))
+        if not _equal_bits(batched_result, select(function(*member_arguments))):
             self._rounds_until_retry = inf
             raise BatchError(f"rank {self.nodes[index].view.rank} gets other bits alone")
 
@@ -215,14 +229,15 @@ def _raise(error: Exception) -> NoReturn:
 
 
 def _merge_methods(members: Sequence[Node]) -> Algorithm[Any]:
+    """Return the method of the batched node: that of the first member, with the tuning of all members merged."""
     method = members[0].algorithm
     if (
         isinstance(method, Wrapped)
         and isinstance(method.inner, wrappers.Tuned)
         and not isinstance(method, wrappers.Regrouped)
     ):
-        tuned = method.inner.together([cast(Any, node.algorithm).inner for node in members])
-        return cast("Algorithm[Any]", replace(cast(Any, method), inner=tuned))
+        merged_tuning = method.inner.together([cast(Any, node.algorithm).inner for node in members])
+        return cast("Algorithm[Any]", replace(cast(Any, method), inner=merged_tuning))
     if isinstance(method, wrappers.Tuned):
         return method.together([cast(wrappers.Tuned, node.algorithm) for node in members])
     return method
@@ -234,7 +249,7 @@ def _select_carried(state: NodeState) -> tuple[Any, ...]:
 
 
 def _equal_bits(left: Any, right: Any) -> bool:
-    """Return whether nested tuples of arrays and numbers have the same types and bits."""
+    """Return whether two nested tuples of arrays and numbers have the same types and are bitwise equal."""
     if isinstance(left, tuple):
         return type(left) is type(right) and len(left) == len(right) and all(map(_equal_bits, left, right))
     left = np.asarray(left)
@@ -243,9 +258,10 @@ def _equal_bits(left: Any, right: Any) -> bool:
 
 
 class States(Sequence[NodeState]):
-    """The states of all nodes of a process after a round. Batched states are taken apart only when one is read.
+    """The states of all nodes of a process after a round. Batched states are unpacked only when a state is read.
 
-    ``indices`` maps each rank to its index in this sequence, and ``single`` has the states of ranks in no batch.
+    ``indices`` maps each rank to its index in this sequence, ``single`` maps the ranks in no batch to their states, and
+    ``batched`` holds the states of each batch.
     """
 
     def __init__(
@@ -258,10 +274,10 @@ class States(Sequence[NodeState]):
 
     @cached_property
     def _all(self) -> list[NodeState]:
-        by_rank = dict(self.single)
+        states_by_rank = dict(self.single)
         for states in self.batched:
-            by_rank.update(zip([node.view.rank for node in states.batch.nodes], states.separate, strict=True))
-        return [by_rank[rank] for rank in self.indices]
+            states_by_rank.update(zip([node.view.rank for node in states.batch.nodes], states.separate, strict=True))
+        return [states_by_rank[rank] for rank in self.indices]
 
     def __len__(self) -> int:
         return len(self.indices)
@@ -286,17 +302,19 @@ def start_nodes(nodes: Sequence[Node]) -> Sequence[NodeState]:
     indices = {rank: index for index, rank in enumerate(states)}
     if not batches:
         return list(states.values())
-    in_batches = [batch.batch_initial_states([states.pop(node.view.rank) for node in batch.nodes]) for batch in batches]
-    return States(indices, states, in_batches, 0)
+    batch_states = [
+        batch.batch_initial_states([states.pop(node.view.rank) for node in batch.nodes]) for batch in batches
+    ]
+    return States(indices, states, batch_states, 0)
 
 
 def round_of(states: Sequence[NodeState]) -> int:
-    """Return the number of completed rounds, without taking batched states apart."""
+    """Return the number of completed rounds, without unpacking batched states."""
     return states.round if isinstance(states, States) else states[0].view.round
 
 
 def list_model_arrays(states: Sequence[NodeState]) -> list[Any]:
-    """Return the arrays that hold all models, without taking batched states apart."""
+    """Return the arrays that hold all models, without unpacking batched states."""
     if not isinstance(states, States):
         return [state.x for state in states]
     arrays = [state.x for state in states.single.values()]
@@ -306,9 +324,9 @@ def list_model_arrays(states: Sequence[NodeState]) -> list[Any]:
 
 
 def of_all(function: Callable[[Node, NodeState], T], nodes: Sequence[Node], states: Sequence[NodeState]) -> list[T]:
-    """Apply a pure function to each node and its state, at once for the members of each batch.
+    """Apply a pure function to each node and its state, with one call for all members of a batch.
 
-    Arrays in its result may come back as lists.
+    Arrays in the function's result may be returned as lists.
     """
     if not (isinstance(states, States) and states.batched):
         return [function(node, state) for node, state in zip(nodes, states, strict=True)]
@@ -330,5 +348,7 @@ def _apply_to_members(function: Callable[[Node, NodeState], T], states: BatchSta
     status: Any = state.status
     if type(status) is Unjoined:
         state = states.together = state._replace(status=status.try_to_join())
-    report = partial(batch.log_fallback, "an evaluation")
-    return Unjoined(call_in_groups(function, (batch.node, state), len(batch.nodes), report)).list_values(as_lists=True)
+    log_error = partial(batch.log_fallback, "an evaluation")
+    return Unjoined(call_in_groups(function, (batch.node, state), len(batch.nodes), log_error)).list_values(
+        as_lists=True
+    )

@@ -1,8 +1,8 @@
-"""How many processes this machine has room for.
+"""The limits that cores, memory and open files set to the number of processes on this machine.
 
-A container or a batch job sees all cores and all memory of its node, although its control group may allow only a small
-part of them. Slurm may grant cores without enforcing that at all.
-The limit of open files does not grow with the node.
+A container or a batch job sees all cores and all memory of its machine, although its control group may allow only a
+small part of them. Slurm may grant cores without enforcing that at all. The limit on open files does not grow with the
+size of the machine.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ __all__ = ["count_cores", "count_threads", "limit_processes", "measure_resident_
 _GROUPS = Path("/sys/fs/cgroup")
 _MEMBERSHIP = Path("/proc/self/cgroup")
 _SPARE_FILES = 64
-"""Open files that are left for data, results and libraries."""
+"""The number of open files that are reserved for data, results and libraries."""
 _LEAST_BYTES = 2**27
 """The memory of a process that has loaded dmtl and a small data set."""
 
@@ -35,13 +35,15 @@ def count_cores() -> int:
 
 
 def _count_granted_cores() -> int:
-    """Return the cores of this node that Slurm has granted to the job or its step, or 0 outside a job."""
+    """Return the number of cores of this machine that Slurm has granted to the job or its step, or 0 outside a job."""
 
-    def read(name: str) -> int:
+    def read_variable(name: str) -> int:
         text = os.environ.get(name, "")
         return int(text) if text.isdecimal() else 0
 
-    return read("SLURM_CPUS_ON_NODE") or read("SLURM_CPUS_PER_TASK") * (read("SLURM_NTASKS_PER_NODE") or 1)
+    return read_variable("SLURM_CPUS_ON_NODE") or read_variable("SLURM_CPUS_PER_TASK") * (
+        read_variable("SLURM_NTASKS_PER_NODE") or 1
+    )
 
 
 def count_threads() -> int:
@@ -50,12 +52,15 @@ def count_threads() -> int:
     return max(1, int(threads)) if threads.isdecimal() else 1
 
 
-def limit_processes(wanted: int, files_each: int, bytes_each: int) -> int:
-    """Return how many of the ``wanted`` processes fit, at least one. Their parent opens ``files_each`` for each."""
-    counts = [wanted, _find_memory_limit() // max(bytes_each, _LEAST_BYTES)]
-    most_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if most_files != resource.RLIM_INFINITY:
-        counts.append((most_files - _SPARE_FILES) // files_each)
+def limit_processes(max_processes: int, files_each: int, bytes_each: int) -> int:
+    """Return the number of processes that fit the limits on memory and open files, from 1 to ``max_processes``.
+
+    Each process needs ``bytes_per_process`` of memory, and the parent opens ``files_per_process`` files for it.
+    """
+    counts = [max_processes, _find_memory_limit() // max(bytes_each, _LEAST_BYTES)]
+    max_files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if max_files != resource.RLIM_INFINITY:
+        counts.append((max_files - _SPARE_FILES) // files_each)
     return max(1, min(counts))
 
 
@@ -74,7 +79,7 @@ def _find_memory_limit() -> int:
 
 
 def _list_groups(controller: str) -> Iterator[Path]:
-    """Yield the folders of this process's control groups and of their ancestors, in both versions of that interface."""
+    """Yield the folders of this process's control groups and of their ancestors, for cgroup versions 1 and 2."""
     with suppress(OSError, ValueError):
         for line in _MEMBERSHIP.read_text("utf-8").splitlines():
             _, controllers, name = line.split(":", 2)
@@ -84,7 +89,10 @@ def _list_groups(controller: str) -> Iterator[Path]:
 
 
 def _read_limits(group: Path, *names: str) -> list[int]:
-    """Return the positive numbers in those of the files that exist. "max" and -1 stand for no limit."""
+    """Return the positive numbers in the named files of a control group.
+
+    Files that do not exist are skipped, and so are "max" and -1, which stand for no limit.
+    """
     words = []
     for name in names:
         with suppress(OSError):

@@ -1,8 +1,8 @@
 """The evaluations of a run whose learning curve is scored on samples of the rows.
 
-A rank keeps its samples for the whole run, so its points can be compared. Ranks draw independently, so their mean on a
-common test set is more precise than each of them. The test for convergence compares two training losses, which must be
-of the same rows, so neither is sampled here.
+A rank keeps its samples for the whole run, so the points of its curve can be compared. Ranks draw independently, so
+their mean on a common test set is more precise than the score of a single rank. The test for convergence compares two
+training losses, which must be of the same rows, so these two losses are not sampled.
 """
 
 from __future__ import annotations
@@ -22,22 +22,30 @@ __all__ = ["SampledEvaluation"]
 
 
 class SampledEvaluation(Evaluation):
-    """An evaluation on samples, or on all rows if it is the last of its run."""
+    """An evaluation on samples of the rows, or on all rows if it is the last evaluation of its run."""
 
     def __init__(
         self, nodes: Sequence[Node], states: Sequence[NodeState], clocks: Sequence[float], plan: Plan, is_last: bool
     ) -> None:
-        """``is_last`` is needed only for a run that ends before its last round, although its method is not done."""
+        """Prepare the evaluation of one round.
+
+        ``is_last`` marks the last evaluation. It is needed only for a run that ends before its last round although its
+        method has not terminated.
+        """
         super().__init__(nodes, states, clocks)
         config = self._config = plan.config
         self._uses_all_rows = is_last or self.round >= config.rounds or not can_sample(config)
-        thirds = (plan.last_third, 2 * config.rounds // 3)
-        self._is_compared = not config.every or any(0 <= third - self.round < config.every for third in thirds if third)
+        comparison_rounds = (plan.last_third, 2 * config.rounds // 3)
+        self._is_compared = not config.every or any(
+            0 <= comparison_round - self.round < config.every
+            for comparison_round in comparison_rounds
+            if comparison_round
+        )
 
     @cached_property
     def losses(self) -> list[float]:
         """The training loss of each node."""
-        return [numbers["loss"] for numbers in self.numbers]
+        return [metrics["loss"] for metrics in self.numbers]
 
     @cached_property
     def numbers(self) -> list[dict[str, float]]:
@@ -50,8 +58,12 @@ class SampledEvaluation(Evaluation):
         iterate = method._get_iterate(state.model)
         if self._uses_all_rows or method.done(state.model) or not isinstance(task, NetworkTask):
             return {"loss": task.loss(iterate), **method.evaluate(state.model, task), SAMPLED_ROWS: 0}
-        size = self._config.curve_rows
+        sample_size = self._config.curve_rows
         has_own_sample = isinstance(task, CNNTask) and task.settings.batch > 0
         seed = (self._config.seed, node.view.rank)
-        with task.sample_rows(size, seed, keeps_training=self._is_compared or has_own_sample) as sampled:
-            return {"loss": sampled.loss(iterate), **method.evaluate(state.model, sampled), SAMPLED_ROWS: size}
+        with task.sample_rows(sample_size, seed, keeps_training=self._is_compared or has_own_sample) as sampled_task:
+            return {
+                "loss": sampled_task.loss(iterate),
+                **method.evaluate(state.model, sampled_task),
+                SAMPLED_ROWS: sample_size,
+            }

@@ -1,4 +1,4 @@
-"""Notices that a method of the user's has never asked its screen. The contract tests do that for built-in methods."""
+"""Detects a user's method that never calls its screen. The contract tests check this for built-in methods."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["ScreenWatch"]
 
 
 class ScreenWatch:
-    """Watches the screens of the nodes of one process, from ``first_round`` on."""
+    """Records whether any node of a process calls its screen, from ``first_round`` on."""
 
     def __init__(self, plan: Plan, nodes: Sequence[Node], first_round: int) -> None:
         self._config = plan.config
@@ -30,7 +30,7 @@ class ScreenWatch:
         return screen(*arguments)
 
     def describe_neglect(self, round: int) -> str:
-        """Return a warning if rounds were played up to ``round`` and none has called the screen; else nothing."""
+        """Return a warning if rounds have run up to ``round`` without a call of the screen, or else an empty string."""
         if not (self._awaits_call and round > self._first_round):
             return ""
         method = self._config.algorithm["name"].rpartition(":")[2]

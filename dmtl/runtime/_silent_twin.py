@@ -1,13 +1,14 @@
-"""Measures what an attack does, by playing the same run with silent Byzantine ranks beside it.
+"""Measures the effect of an attack by means of a *silent twin*: the same run, with Byzantine ranks that send nothing.
 
 Theory of operation
 -------------------
-The weight that a screen reports does not say what a message did: clipping gives a huge message a tiny weight and its
-full force, and a rejected one can still shift a median. The twin needs nothing of a method or a screen.
+The weight that a screen reports does not say what a message did: clipping gives a huge message a tiny weight although
+it still moves the model, and a rejected message can still shift a median. The twin needs no support from a method or a
+screen.
 
-Each process plays the twins of its own ranks, over an exchange of their own. A round of the twin follows each round of
+Each process runs the twins of its own ranks, over a separate exchange. A round of the twin follows each round of
 the run and is compared with it, so an attack counts even if its effect has faded by the end. The mixed model's rounds
-depend on the number of processes, so its twin is played after the run, and only the final models are compared.
+depend on the number of processes, so its twin runs after the attacked run, and only the final models are compared.
 
 The twin never ends the run. A process whose twin fails leaves the twin's exchange, its neighbours notice that in their
 next round and leave too, and the verdict is unknown.
@@ -39,28 +40,28 @@ from dmtl.runtime.simulated import have_terminated
 __all__ = ["SilentTwin"]
 
 _INFIX = ".twin"
-"""In the names of its saved states."""
+"""The part of a file name that marks a saved state of the twin."""
 
 
 class SilentTwin:
-    """The twins of the ranks of one process."""
+    """The silent twins of the ranks of one process."""
 
     def __init__(self, run: Run, backend: Backend, round: int) -> None:
-        """Plan the twin, and bring it to the ``round`` at which the run begins; collective."""
+        """Plan the twin, and bring it to the ``round`` at which the run begins. The call is collective."""
         self._run = run
         self._backend = backend
         self._plan = backend.plan
         self._follows = self._plan.method._sharing is not Sharing.SEALED_SUMMARIES
         self._is_playing = True
-        resumes = self._follows and round > 0
+        is_resuming = self._follows and round > 0
         with self._leave_on_failure(is_common=True):
             with backend.ask_anew() as collective:
                 self._make_nodes(collective)
-                if resumes:
+                if is_resuming:
                     self._load(round)
-            if resumes:
-                saved = {state.view.rank: state.model for state in self._states}
-                self._nodes[0].algorithm._resume(saved, backend.gather_hashes)
+            if is_resuming:
+                saved_models = {state.view.rank: state.model for state in self._states}
+                self._nodes[0].algorithm._resume(saved_models, backend.gather_hashes)
 
     def _make_nodes(self, collective: Collective | None) -> None:
         plan = plan_twin(self._plan, collective)
@@ -70,15 +71,15 @@ class SilentTwin:
         self._shifts = Shifts(self._states)
 
     def _load(self, round: int) -> None:
-        saved = Saved(run_folder(self._plan.config), _INFIX)
+        checkpoints = Saved(run_folder(self._plan.config), _INFIX)
         for index, node in enumerate(self._nodes):
-            if not (place := saved.places(node.view.rank).get(round)):
+            if not (location := checkpoints.places(node.view.rank).get(round)):
                 raise ResultsError(f"its state of round {round} was not saved.")
-            self._shifts.largest[index], self._shifts.travelled[index] = read_arrays(place, ("shift",))["shift"]
-        self._states = [saved.load(node, round, self._plan) for node in self._nodes]
+            self._shifts.largest[index], self._shifts.travelled[index] = read_arrays(location, ("shift",))["shift"]
+        self._states = [checkpoints.load(node, round, self._plan) for node in self._nodes]
 
     def pack(self, round: int, is_final: bool = False) -> Iterator[tuple[str, bytes]]:
-        """Yield the names and contents of the files from which the twin resumes, if it is at that round."""
+        """Yield the names and contents of the files from which the twin can resume, if it is at ``round``."""
         if not (self._is_playing and self._follows and round_of(self._states) == round):
             return
         suffix = f"{_INFIX}.npz" if is_final else f"{_INFIX}.ckpt-{round:06d}.npz"
@@ -91,61 +92,72 @@ class SilentTwin:
                 yield f"rank-{origin.rank:04d}{suffix}", content
 
     def connect(self) -> None:
-        """Open the exchange, once that of the run is open; collective."""
+        """Open the twin's exchange, after the exchange of the run has been opened. The call is collective."""
         if self._is_playing:
             self._backend.connect_twin(self._group)
             self._backend.watch = self._follow if self._follows else None
 
-    def _follow(self, attacked: Sequence[NodeState]) -> None:
+    def _follow(self, attacked_states: Sequence[NodeState]) -> None:
+        """Advance the twin to the round of the attacked run, and compare their models."""
         if self._is_playing:
             with self._leave_on_failure():
                 if exchange := self._backend.twin_exchange:
-                    exchange.has_run_ended = have_terminated(self._backend.nodes, attacked)
-                self._play_until(round_of(attacked))
-                self._shifts.update(attacked, self._states)
+                    exchange.has_run_ended = have_terminated(self._backend.nodes, attacked_states)
+                self._play_until(round_of(attacked_states))
+                self._shifts.update(attacked_states, self._states)
 
-    def finish(self, attacked: Sequence[NodeState]) -> dict[int, Influence]:
-        """Return the influence of the attack on the honest ranks of a finished run, as far as it is known."""
+    def finish(self, attacked_states: Sequence[NodeState]) -> dict[int, Influence]:
+        """Finish the twin, and return the influence of the attack on each honest rank for which it is known."""
         if not self._is_playing:
             return {}
         rounds = self._plan.config.rounds
-        known: dict[int, Influence] = {}
+        influences_by_rank: dict[int, Influence] = {}
         with self._leave_on_failure():
             # A stopping criterion may end the twin later than the run, or never.
-            self._play_until(min(rounds, 2 * round_of(attacked)))
-            self._shifts.update(attacked, self._states)
-            silent = Evaluation(self._nodes, self._states)
-            influences = measure_influences(Evaluation(self._backend.nodes, attacked), silent, self._shifts.largest)
-            have_ended = silent.of_all(lambda node, state: silent.round == rounds or node.algorithm.done(state.model))
-            known = {
+            self._play_until(min(rounds, 2 * round_of(attacked_states)))
+            self._shifts.update(attacked_states, self._states)
+            twin_evaluation = Evaluation(self._nodes, self._states)
+            influences = measure_influences(
+                Evaluation(self._backend.nodes, attacked_states), twin_evaluation, self._shifts.largest
+            )
+            end_flags = twin_evaluation.of_all(
+                lambda node, state: twin_evaluation.round == rounds or node.algorithm.done(state.model)
+            )
+            influences_by_rank = {
                 node.view.rank: replace(influence, shares_rows=self._plan.config.test_set == "common")
-                for node, influence, has_ended in zip(self._nodes, influences, have_ended, strict=True)
+                for node, influence, has_ended in zip(self._nodes, influences, end_flags, strict=True)
                 if has_ended and node.view.rank not in self._plan.byzantine
             }
-        return known
+        return influences_by_rank
 
     def leave(self) -> None:
-        """Play no more rounds, and let no neighbour wait for any."""
+        """Stop the twin and leave its exchange, so that no neighbour waits for its messages."""
         if self._is_playing and self._backend.twin_exchange:
             self._backend.twin_exchange.leave()
         self._is_playing = False
 
     def _play_until(self, round: int) -> None:
-        """Play rounds. Among several processes none knows that all have terminated, so finished nodes idle."""
+        """Run the twin until ``round``, or in a single process until all its nodes have terminated.
+
+        Among several processes none knows when all have terminated, so the finished nodes take idle rounds.
+        """
         exchange = self._backend.twin_exchange
         while round_of(self._states) < round and (exchange or not have_terminated(self._nodes, self._states)):
             self._states = self._group.advance(self._states, exchange)
 
     @contextmanager
     def _leave_on_failure(self, is_common: bool = False) -> Iterator[None]:
-        """End the twin after an error. One that ``is_common`` to all processes is told by the first."""
+        """Stop the twin with a warning if the block raises an error.
+
+        ``is_common`` means that all processes get the same error, so only the first process shows the warning.
+        """
         try:
             with np.errstate(all="ignore"):
                 yield
         except RevokedError:
             raise
-        except Exception as error:  # A component of the user's may not expect silent neighbours.
+        except Exception as error:  # A user's component may not expect silent neighbours.
             self.leave()
-            if not isinstance(error, TransportError):  # The run reports lost ranks, and a neighbour its own failure.
+            if not isinstance(error, TransportError):  # Lost ranks and failed neighbours are reported elsewhere.
                 text = f"the attack is not measured, because the run with silent Byzantine ranks failed: {error}"
                 self._run.tell(text, warning=True, urgent=not is_common)

@@ -1,4 +1,4 @@
-"""Find the nodes of a process that are similar enough to step as a batch, and say why the others are not."""
+"""Finds the nodes of a process that are similar enough to step as a batch, and logs why the others are not."""
 
 from __future__ import annotations
 
@@ -21,13 +21,14 @@ __all__ = ["group_by_degree", "group_similar"]
 _MAX_MESSAGE_BYTES = 2**17
 """With more bytes of messages, a node spends its time in arithmetic and not in Python, so a batch gains nothing."""
 _MAX_BATCH_BYTES = 2**24
-"""The bytes of messages and rows in one batch. Its intermediate results should stay in the processor's cache."""
+"""The limit on the bytes of messages and rows in a batch, whose intermediate results should fit the processor's cache.
+"""
 _MIN_CUT_LENGTH = 64
-"""That limit never cuts batches to fewer nodes than this."""
+"""``_MAX_BATCH_BYTES`` cuts a group into at most one batch for each started set of this many nodes."""
 _MAX_KINDS = 32
-"""The number of different pairs of a method and a screen among which equal ones are sought."""
+"""The largest number of distinct pairs of a method and a screen that are compared when nodes are grouped."""
 _NODES_PER_DEGREE = 3
-"""Each degree adds to the fixed cost of a batch, so a batch needs at least this many nodes for each."""
+"""Each degree adds to the fixed cost of a batch, so a batch needs at least this many nodes per degree."""
 _UNDECLARED = "does not declare stackable = True"
 _PURE_PACKAGES = ("dmtl.algorithms.", "dmtl.attacks.", "dmtl.network.compressors.", "dmtl.screens.", "dmtl.tasks.")
 
@@ -35,20 +36,22 @@ _PURE_PACKAGES = ("dmtl.algorithms.", "dmtl.attacks.", "dmtl.network.compressors
 def group_similar(nodes: Sequence[Node]) -> list[list[Node]]:
     """Return the members of each batch. A node that is in none of them steps alone."""
     known_kinds: list[tuple[Any, bool]] = []
-    similar: dict[Any, list[Node]] = {}
+    nodes_by_key: dict[Any, list[Node]] = {}
     obstacles: Counter[str] = Counter()
     for node in nodes:
         view = node.view
         if obstacle := _find_obstacle(node):
             obstacles[obstacle] += 1
         elif kind := _number_kind((node.algorithm, node.screen), known_kinds):
-            learning = (kind, type(node.task), node.task.dim, node.dtype, view.seed, view.stochastic)
-            links = (node.message_shape, _describe_channel(node.channel), not (view.sources and view.targets))
-            similar.setdefault((learning, links, type(node.attack), node.rushing, view.colluders), []).append(node)
+            learning_key = (kind, type(node.task), node.task.dim, node.dtype, view.seed, view.stochastic)
+            link_key = (node.message_shape, _describe_channel(node.channel), not (view.sources and view.targets))
+            nodes_by_key.setdefault(
+                (learning_key, link_key, type(node.attack), node.rushing, view.colluders), []
+            ).append(node)
         else:
             obstacles[f"the method or the screen {_UNDECLARED}, or differs between ranks"] += 1
     groups = []
-    for members in similar.values():
+    for members in nodes_by_key.values():
         if len(members) < FEWEST:
             obstacles[f"fewer than {FEWEST} nodes have the same method, task and attack"] += len(members)
         elif len(members) < _NODES_PER_DEGREE * len(set(map(_count_neighbours, members))):
@@ -61,11 +64,11 @@ def group_similar(nodes: Sequence[Node]) -> list[list[Node]]:
 
 
 def group_by_degree(nodes: Sequence[Node], reason: str) -> list[list[Node]]:
-    """Return batches of equal degree. The nodes of rare degrees are in none, and the log says for what ``reason``."""
-    by_degree = (list(members) for _, members in groupby(sorted(nodes, key=_count_neighbours), _count_neighbours))
-    groups = [members for members in by_degree if len(members) >= FEWEST]
-    if alone := len(nodes) - sum(map(len, groups)):
-        log_fallback(f"the rounds of {alone} of {len(nodes)} nodes", reason)
+    """Return the members of batches of equal degree. Nodes of a rare degree are left out, and ``reason`` is logged."""
+    degree_groups = (list(members) for _, members in groupby(sorted(nodes, key=_count_neighbours), _count_neighbours))
+    groups = [members for members in degree_groups if len(members) >= FEWEST]
+    if unbatched_count := len(nodes) - sum(map(len, groups)):
+        log_fallback(f"the rounds of {unbatched_count} of {len(nodes)} nodes", reason)
     return groups
 
 
@@ -74,14 +77,14 @@ def _count_neighbours(node: Node) -> tuple[int, int]:
 
 
 def _describe_channel(channel: Channel | None) -> tuple[Any, ...]:
-    """Return what the channels of a batch must have in common."""
+    """Return the properties that the channels of a batch must have in common."""
     if channel is None:
         return ()
     return channel.age, channel.reach, id(channel.schedule), channel.joins, id(channel.compressor), channel.gamma
 
 
 def _find_obstacle(node: Node) -> str:
-    """Return why a node cannot be in any batch, or an empty string."""
+    """Return the reason why a node cannot be in any batch, or an empty string."""
     channel = node.channel
     if type(node) is not Node:
         return f"the node is a {type(node).__name__}"
@@ -107,34 +110,42 @@ def _is_pure(component: Any) -> bool:
     if isinstance(component, tuple) and type(component) is not RankSet:
         return all(map(_is_pure, component))
     cls = type(component)
-    built_in = cls.__module__.startswith(_PURE_PACKAGES)
-    if not (built_in or isinstance(component, Component)):
+    is_built_in = cls.__module__.startswith(_PURE_PACKAGES)
+    if not (is_built_in or isinstance(component, Component)):
         return True  # It is a plain value.
-    if not vars(cls).get("stackable", built_in):
+    if not vars(cls).get("stackable", is_built_in):
         return False
     return not is_dataclass(component) or all(_is_pure(getattr(component, field.name)) for field in fields(component))
 
 
-def _number_kind(pair: tuple[Any, Any], known: list[tuple[Any, bool]]) -> int:
-    """Return a positive number that equal pairs of a method and a screen share, or 0 if the pair is not stackable."""
-    for number, (other, pure) in enumerate(known, start=1):
+def _number_kind(pair: tuple[Any, Any], known_kinds: list[tuple[Any, bool]]) -> int:
+    """Return a positive number that equal pairs of a method and a screen share, or 0 if the pair cannot be batched.
+
+    ``known_kinds`` holds the pairs seen so far, each with whether it is pure. A new pair is appended to it.
+    """
+    for number, (known_pair, is_pure) in enumerate(known_kinds, start=1):
         try:
-            if pair == other:
-                return number if pure else 0
+            if pair == known_pair:
+                return number if is_pure else 0
         except ValueError:  # Settings that are arrays cannot be compared this way.
             continue
-    if len(known) == _MAX_KINDS:
+    if len(known_kinds) == _MAX_KINDS:
         return 0
-    pure = _is_pure(pair)
-    known.append((pair, pure))
-    return len(known) if pure else 0
+    is_pure = _is_pure(pair)
+    known_kinds.append((pair, is_pure))
+    return len(known_kinds) if is_pure else 0
 
 
 def _cut_to_cache(nodes: list[Node]) -> list[list[Node]]:
-    """Cut similar nodes into batches that fit the cache, keeping equal degrees and numbers of rows together."""
+    """Split similar nodes into batches that fit the cache, keeping equal degrees and numbers of rows together."""
     nodes = sorted(nodes, key=lambda node: (_count_neighbours(node), node.task.training_rows))
-    first = nodes[0]
-    messages = sum(1 + len(node.view.sources) for node in nodes) * prod(first.message_shape)
-    rows = sum(node.task.training_rows for node in nodes) * first.task.dim
-    count = min(1 + (messages + rows) * first.dtype.itemsize // _MAX_BATCH_BYTES, -(-len(nodes) // _MIN_CUT_LENGTH))
-    return [nodes[part * len(nodes) // count : (part + 1) * len(nodes) // count] for part in range(count)]
+    first_node = nodes[0]
+    message_elements = sum(1 + len(node.view.sources) for node in nodes) * prod(first_node.message_shape)
+    row_elements = sum(node.task.training_rows for node in nodes) * first_node.task.dim
+    batch_count = min(
+        1 + (message_elements + row_elements) * first_node.dtype.itemsize // _MAX_BATCH_BYTES,
+        -(-len(nodes) // _MIN_CUT_LENGTH),
+    )
+    return [
+        nodes[part * len(nodes) // batch_count : (part + 1) * len(nodes) // batch_count] for part in range(batch_count)
+    ]

@@ -1,6 +1,6 @@
-"""Texts that quote a site's cells or lines stay at that site, in a file that only its user can read.
+"""Keeps texts that quote a site's data at that site, in a file that only the site's user can read.
 
-Standard error is no such place: mpirun and ssh pass it on to the launcher's host.
+Standard error is not private, because mpirun and ssh pass it on to the launcher's host.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ __all__ = ["keep_at_site", "text_for_others"]
 
 
 def keep_at_site(folder: Path, rank: int, texts: Iterable[str]) -> str:
-    """Write texts into the private log of a rank; return a sentence that tells anybody where to read them."""
+    """Write texts into the private log of a rank, and return a public sentence that says where to read them."""
     path = folder / f"dmtl-rank-{rank:04d}.log"
     try:
         with replacing(path, PRIVATE) as file:
@@ -29,12 +29,12 @@ def keep_at_site(folder: Path, rank: int, texts: Iterable[str]) -> str:
 
 
 def text_for_others(error: DmtlError, process: int) -> str:
-    """Return what other processes and the launcher may learn of an error.
+    """Return the text of an error that other processes and the launcher may see.
 
-    An error that quotes a site's data has the attribute ``public``, with the site and the kind of fault. Its whole text
-    goes into the working folder, because the run has no folder yet.
+    An error that quotes a site's data has the attribute ``public_text``, with the site and the kind of fault. Its whole
+    text goes into a private log in the working folder, because the run has no folder yet.
     """
-    public = getattr(error, "public", None)
-    if not public:
+    public_text = getattr(error, "public", None)
+    if not public_text:
         return str(error)
-    return f"{public} {keep_at_site(Path(), process, [str(error)])}"
+    return f"{public_text} {keep_at_site(Path(), process, [str(error)])}"

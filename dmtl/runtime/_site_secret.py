@@ -1,4 +1,4 @@
-"""Chooses what the privacy noise of a run is drawn from. The choice is in no setting, state, file or message."""
+"""Chooses the key from which a run's privacy noise is drawn. The key is in no setting, state, file or message."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from dmtl.experiment.plan import Plan
 __all__ = ["choose_noise_key"]
 
 _SHORTEST = 32
-"""Bytes of a secret. A neighbour can test guesses against the messages, so a password is not enough."""
+"""The minimum length of a secret. A neighbour can test guesses against the messages, so a password is not enough."""
 
 
-def choose_noise_key(plan: Plan, is_simulated: bool, resumes: bool) -> tuple[bytes | None, str]:
-    """Return the argument of ``draw_noise_from`` for this process, and a warning or an empty string."""
+def choose_noise_key(plan: Plan, is_simulated: bool, is_resuming: bool) -> tuple[bytes | None, str]:
+    """Return this process's key for ``draw_noise_from``, and a warning or an empty string."""
     if Needs.CLIPPING not in plan.algorithm.needs:
         return None, ""
     from dmtl.experiment._auto.mixed_setup import SITE_SECRET  # Other runs need not load the mixed model.
@@ -25,6 +25,6 @@ def choose_noise_key(plan: Plan, is_simulated: bool, resumes: bool) -> tuple[byt
     remedy = f"Set {SITE_SECRET} to at least {_SHORTEST} random characters; it has {len(secret)}."
     if is_simulated:
         return b"", f"this simulation is not private: its noise follows from the seed, so that it repeats. {remedy}"
-    if resumes:
+    if is_resuming:
         return None, f"the rounds since the checkpoint get new noise, and so cost their epsilon again. {remedy}"
     return None, f"the site's secret is too short, so the noise cannot be repeated. {remedy}" if secret else ""

@@ -1,4 +1,4 @@
-"""The progress of work that has stages and no common rounds: a bar in a terminal, and now and then a line elsewhere."""
+"""Shows the progress of work that has stages instead of rounds: by a bar in a terminal, or else by occasional lines."""
 
 from __future__ import annotations
 
@@ -11,16 +11,20 @@ from typing import Any, Self
 __all__ = ["Stages"]
 
 SILENCE = 8.0
-"""Seconds between the lines in a log. A thread writes them, since a stage may be one long call."""
+"""The seconds between two lines in a log. A thread writes them, since a stage may be one long call."""
 
 
 class Stages:
     """Shows the stage that is running, from ``show`` to the end of the ``with`` block."""
 
-    def __init__(self, is_wanted: bool, say: Callable[[str], None] | None = None) -> None:
-        """``say`` writes a line where standard error is no terminal; without it nothing is shown there."""
+    def __init__(self, is_wanted: bool, write_line: Callable[[str], None] | None = None) -> None:
+        """Prepare the display, which shows nothing unless ``is_wanted``.
+
+        If standard error is not a terminal, the stages are written as lines by ``write_line``, or not at all if that is
+        None.
+        """
         self._is_wanted = is_wanted
-        self._say = say
+        self._say = write_line
         self._text = ""
         self._began = monotonic()
         self._ended = Event()
@@ -35,9 +39,9 @@ class Stages:
             self._bar.stop()
 
     def show(self) -> None:
-        """Begin to show the stages. Of several processes only one calls it."""
+        """Begin to show the stages. Only one of several processes calls this."""
         if self._is_wanted and sys.stderr.isatty():
-            # Not at the top: a batch job never needs it, and every rank would load it.
+            # The import is deferred because a batch job never needs rich, and every rank would load it.
             from rich.console import Console
             from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
@@ -50,11 +54,11 @@ class Stages:
             Thread(target=self._repeat, args=(self._say,), daemon=True).start()
 
     def begin(self, text: str, done: int = 0, total: int | None = None) -> None:
-        """Name the stage that begins now, after so many of ``total`` alike ones."""
+        """Begin the stage that ``text`` describes. ``done`` of ``total`` similar stages are complete."""
         self._text = text
         if self._bar:
             self._bar.update(self._task, description=text, completed=done, total=total)
 
-    def _repeat(self, say: Callable[[str], None]) -> None:
+    def _repeat(self, write_line: Callable[[str], None]) -> None:
         while not self._ended.wait(SILENCE):
-            say(f"{self._text} ({monotonic() - self._began:.0f} s)")
+            write_line(f"{self._text} ({monotonic() - self._began:.0f} s)")

@@ -1,4 +1,7 @@
-"""What each way to run lacks: the one check before round 0, and the table of the manual."""
+"""The features that each backend and entry point does not support.
+
+They are checked once before round 0, and the manual's table is generated from them.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ __all__ = ["COLUMNS", "Feature", "Way", "check", "has", "table"]
 
 
 class Feature(Enum):
-    """A setting that not every backend can follow; the value is its name in the manual."""
+    """A setting that not every backend supports. The value is its name in the manual."""
 
     SIMULATED = "`--transport simulated`"
     ASYNC = "`--transport async`"
@@ -33,7 +36,9 @@ class Feature(Enum):
 
 
 Way = Mapping[Feature, str]
-"""What a backend or an entry point lacks -> the error, with fields for the ``method`` and the number of ``ranks``."""
+"""Maps each feature that a backend or an entry point lacks to its error message, which may have format fields for the
+``method`` and the number of ``ranks``.
+"""
 
 _CENTRAL = (
     "{method!r} uses the data of all tasks, for comparison, so it runs in one process only. Use 'dmtl run' alone."
@@ -96,13 +101,13 @@ COLUMNS: Mapping[str, Sequence[Way]] = {
     "`join`": (OWN_LOOP, MPI, WITHOUT_ULFM),
     "`spawn`": (OWN_LOOP, ONE_PROCESS),
 }
-"""the entry points of the manual -> the ways that their runs are checked against"""
+"""Maps each entry point in the manual's table to the unsupported features that its runs are checked against."""
 
 
 def check(plan: Plan, ways: Sequence[Way], resumes: bool = False) -> None:
-    """Raise CompatibilityError if a run asks for something that one of the ``ways`` lacks."""
+    """Raise CompatibilityError if a run requests a feature that one of the tables in ``ways`` lists as unsupported."""
     config = plan.config
-    asked = {
+    is_requested = {
         Feature.SIMULATED: config.transport.startswith("simulated"),
         Feature.ASYNC: config.transport == "async",
         Feature.VIRTUAL_TIME: config.transport == "simulated-async",
@@ -116,22 +121,25 @@ def check(plan: Plan, ways: Sequence[Way], resumes: bool = False) -> None:
         Feature.TRACE: config.trace,
         Feature.CENTRAL: isinstance(plan.algorithm, CentralMethod),
         Feature.PROTOCOL: any(
-            isinstance(part, ProtocolAttack) for one in plan.byzantine.values() for part in parts(one.attack)
+            isinstance(part, ProtocolAttack) for faults in plan.byzantine.values() for part in parts(faults.attack)
         ),
     }
-    for way in ways:
-        for feature, error in way.items():
-            if asked[feature]:
+    for restriction in ways:
+        for feature, error in restriction.items():
+            if is_requested[feature]:
                 raise CompatibilityError(error.format(method=config.algorithm["name"], ranks=plan.topology.size))
 
 
-def has(ways: Sequence[Way], feature: Feature) -> bool:
-    """Return whether ``check`` lets a feature pass."""
-    implied = {feature, Feature.SIMULATED} if feature is Feature.VIRTUAL_TIME else {feature}
-    return not any(implied & way.keys() for way in ways)
+def has(restrictions: Sequence[Way], feature: Feature) -> bool:
+    """Return whether none of the ``restrictions`` excludes a feature."""
+    required_features = {feature, Feature.SIMULATED} if feature is Feature.VIRTUAL_TIME else {feature}
+    return not any(required_features & restriction.keys() for restriction in restrictions)
 
 
 def table() -> str:
-    """Return which entry point has which feature, as Markdown."""
-    rows = [[one.value, *("yes" if has(ways, one) else "no" for ways in COLUMNS.values())] for one in Feature]
+    """Return a Markdown table of the features that each entry point supports."""
+    rows = [
+        [feature.value, *("yes" if has(restrictions, feature) else "no" for restrictions in COLUMNS.values())]
+        for feature in Feature
+    ]
     return "\n".join(f"| {' | '.join(row)} |" for row in (["setting", *COLUMNS], ["---"] * (len(COLUMNS) + 1), *rows))

@@ -1,18 +1,19 @@
-"""What the runner asks of the place where the ranks run.
+"""The interface between the runner and a backend, which runs the ranks in one process, under MPI or over TCP.
 
 Theory of operation
 -------------------
 A backend has the nodes of one process, and knows the other processes of the run, if there are any.
 
 *Before round 0* all processes call ``together`` and ``gather`` in the same order. A process that left alone after an
-error would let the others wait for ever, so ``together`` brings the error to all, and all raise ``AgreedError``.
+error would let the others wait for ever, so ``together`` passes the error to all processes, and all raise
+``AgreedError``.
 
-*In the rounds* ``play`` runs to ``stop.round``. A signal handler lowers that to ``earliest_stop``, and
-``stop_together`` then plays on to the round at which the other processes stop.
+*In the rounds* ``play`` runs to ``stop.round``. A signal handler lowers that round to ``earliest_stop``, and
+``stop_together`` then continues to the round at which the other processes stop.
 
-*At the end* ``leave`` waits for those that still need this process, and ``exit`` ends what is left of the transport.
+*At the end* ``leave`` waits for the processes that still need this one, and ``exit`` shuts down the transport.
 
-What cannot wait for the runner, because the process hangs or is about to die, goes to the logger ``dmtl``.
+A message that cannot wait for the runner, because the process hangs or is about to die, goes to the logger ``dmtl``.
 """
 
 from __future__ import annotations
@@ -41,39 +42,51 @@ __all__ = ["AgreedError", "Backend", "Run", "States", "disagreement", "minimises
 
 T = TypeVar("T")
 States = Sequence[NodeState]
-"""one for each node of a process"""
+"""The states of the nodes of a process, one for each node."""
 _HASHES_AT_ONCE = 28
-"""A hash with its rank is nine numbers, and ``Backend.gather`` carries 256."""
+"""A hash with its rank takes nine numbers, and one call of ``Backend.gather`` carries at most 256."""
 _DOCUMENTED = list[type[DmtlError]]([CompatibilityError, ConfigError, DivergedError, TransportError, ResultsError])
 
 
 class AgreedError(DmtlError):
-    """All processes leave before round 0 with one exit code; the text is empty on those that would repeat another."""
+    """An error before round 0 with which all processes exit, with the same exit code.
+
+    Its text is empty in the processes that would only repeat the text of another.
+    """
 
     def __init__(self, text: str, exit_code: int, reason: str = "") -> None:
-        """The ``reason`` says what has gone wrong also where the text is empty."""
+        """Create the error. ``reason`` describes the failure even in a process whose ``text`` is empty."""
         super().__init__(text)
         self.exit_code = exit_code
         self.reason = reason or text
 
     def raise_documented(self) -> NoReturn:
-        """Raise the public error with this exit code; if nobody catches it, ``mpi.world`` reports it once for all."""
-        own = self.__cause__
-        self.__cause__ = None  # Its text may be for its site alone.
-        kinds = [kind for kind in _DOCUMENTED if kind.exit_code == self.exit_code] or [DmtlError]
-        kind = next((kind for kind in kinds if isinstance(own, kind)), kinds[-1])
+        """Raise the public error class that has this exit code.
+
+        If nobody catches the error, the module ``mpi.world`` reports it once for all processes.
+        """
+        local_error = self.__cause__
+        self.__cause__ = None  # The text of the cause may be private to this site.
+        error_classes = [error_class for error_class in _DOCUMENTED if error_class.exit_code == self.exit_code] or [
+            DmtlError
+        ]
+        error_class = next(
+            (error_class for error_class in error_classes if isinstance(local_error, error_class)), error_classes[-1]
+        )
         # The text of this process's own error carries its advice.
-        raise kind(*(own.args if own and str(own) == self.reason else [self.reason])) from self
+        raise error_class(
+            *(local_error.args if local_error and str(local_error) == self.reason else [self.reason])
+        ) from self
 
     def exit(self) -> NoReturn:
-        """Log the error and end this process, as all others do."""
+        """Log the error and end this process. All other processes do the same."""
         if str(self):
             logging.getLogger("dmtl").error("dmtl: error: %s", self)
         raise SystemExit(self.exit_code)
 
 
 class Run(Protocol):
-    """The runner as a backend sees it."""
+    """The part of the runner that a backend uses."""
 
     @property
     def writes(self) -> bool:
@@ -84,7 +97,7 @@ class Run(Protocol):
         """Whether the run cannot go on without a rank that it has lost."""
 
     def claim(self) -> None:
-        """Take the run folder, if there is one."""
+        """Claim the run folder for this job, if the run has one."""
 
     def evaluate(self, states: States) -> None:
         """Evaluate the models of some nodes of this process."""
@@ -93,42 +106,45 @@ class Run(Protocol):
         """Write a checkpoint."""
 
     def note(self, event: str, about: Collection[int] | None = None, **values: Any) -> None:
-        """Write an event for each rank here; with ``about`` one for each of its neighbours among these ranks."""
+        """Write an event into the log of each rank of this process.
+
+        If ``about`` names some ranks, each local rank instead logs one event for each of its neighbours among them.
+        """
 
     def tell(self, text: str, warning: bool = False, urgent: bool = False) -> None:
-        """Pass a ``Message`` to the observers."""
+        """Pass a ``Message`` for the user to the observers."""
 
 
 class Backend(ABC):
     """The nodes of one process, and their connection to all others. The defaults are those of a single process."""
 
     first = True
-    """whether this process says what all of them know"""
+    """Whether this is the first process, which prints the messages that are common to all processes."""
     abandoned = False
-    """whether all neighbours have left before the last round"""
+    """Whether all neighbours have left before the last round."""
     handles_signals = True
-    """whether signals are for this process, and not for its parent"""
+    """Whether this process handles signals itself, rather than its parent."""
     admits = False
-    """whether ranks can return to the run, or join it"""
+    """Whether ranks can rejoin the run, or join it late."""
     says_stop = True
-    """whether this process tells the user how to resume; a backend may do that itself"""
+    """Whether the runner prints how to resume a stopped run. A backend that prints this itself clears the flag."""
     closes = True
-    """whether the first process reads the files of all ranks for the closing lines"""
+    """Whether the first process reads the files of all ranks to print the closing summary."""
     private_output = True
-    """whether what this process prints stays on its machine; a launcher passes it on to another"""
+    """Whether the output of this process stays on its machine. A launcher forwards output to another machine."""
     launcher = ""
-    """what precedes ``dmtl run`` in the command that resumes the run"""
+    """The text that precedes ``dmtl run`` in the command that resumes the run."""
     nodes: Sequence[Node] = ()
     shares_results = False
-    """whether ``share_results`` follows the run; all processes set it before that, and a backend may clear it"""
+    """Whether ``share_results`` is called after the run. All processes set it beforehand; a backend may clear it."""
     plays_twin = True
-    """whether the silent twin of an attacked run can be played here"""
+    """Whether this backend can run the silent twin, the copy of an attacked run whose Byzantine ranks send nothing."""
     twin_exchange: TwinExchange | None = None
     watch: Callable[[States], None] | None = None
-    """gets the states after every synchronous round"""
+    """A callback that receives the states after every synchronous round."""
 
     def open(self, plan: Plan) -> None:
-        """Take a plan that fits the ``ways``, and make the nodes."""
+        """Adopt a plan whose features this backend supports, and make the nodes."""
         self.plan = plan
         self.stop = self._stop(plan.config.rounds)
         self.signals = StopSignals(self.stop, self.earliest_stop, self.on_signal)
@@ -138,51 +154,57 @@ class Backend(ABC):
 
     @abstractmethod
     def ways(self, plan: Plan) -> Sequence[Way]:
-        """Return what this backend lacks for a plan."""
+        """Return the tables of the features that this backend does not support for a plan."""
 
     @property
     def ranks(self) -> Sequence[Sequence[int]]:
-        """The ranks of each process whose checkpoints this process looks for."""
+        """The ranks whose checkpoints this process looks for, as one list for each process."""
         return [[rank] for rank in range(self.plan.topology.size)]
 
     def together(self, work: Callable[[], T]) -> T:
-        """Return the result of ``work`` once it has succeeded in all processes."""
+        """Call ``work`` in every process, and return its local result once it has succeeded in all of them."""
         return work()
 
     def gather(self, numbers: Sequence[int]) -> list[list[int]]:
-        """Return the ``numbers`` of each process, which are at least 0."""
+        """Return the non-negative ``numbers`` of each process. The call is collective."""
         return [list(numbers)]
 
     def gather_results(self, work: Callable[[], int]) -> tuple[int, list[int]]:
-        """Return the result of ``work``, which is at least 0, and that of each process, once all have succeeded."""
+        """Call ``work`` in every process, and return its local result and the list of all processes' results.
+
+        The results must not be negative. They are returned only if ``work`` has succeeded in all processes.
+        """
         result = self.together(work)
         return result, [number for (number,) in self.gather([result])]
 
-    def gather_hashes(self, own: Mapping[int, bytes]) -> Mapping[int, bytes]:
-        """Return the SHA-256 hashes that the processes announce for some of their own ranks; collective."""
-        entries = [[rank, *np.frombuffer(digest, "<u4").tolist()] for rank, digest in own.items()]
-        process_of = self.plan.process.tolist()
-        most = min(max(sum(count) for count in self.gather([len(entries)])), len(process_of))
+    def gather_hashes(self, local_hashes: Mapping[int, bytes]) -> Mapping[int, bytes]:
+        """Return the SHA-256 hashes that the processes announce for some of their own ranks. The call is collective."""
+        entries = [[rank, *np.frombuffer(digest, "<u4").tolist()] for rank, digest in local_hashes.items()]
+        process_by_rank = self.plan.process.tolist()
+        max_entries = min(max(sum(count) for count in self.gather([len(entries)])), len(process_by_rank))
         hashes = {}
-        for start in range(0, most, _HASHES_AT_ONCE):
+        for start in range(0, max_entries, _HASHES_AT_ONCE):
             numbers = [number for entry in entries[start : start + _HASHES_AT_ONCE] for number in entry]
             for process, answer in enumerate(self.gather(numbers)):
                 for rank, *words in np.reshape(answer[: len(answer) // 9 * 9], (-1, 9)).tolist():
-                    if rank < len(process_of) and process_of[rank] == process:
+                    if rank < len(process_by_rank) and process_by_rank[rank] == process:
                         hashes[rank] = np.array(words).astype("<u4").tobytes()
         return hashes
 
     def launch(self, run: Run, work: Callable[[], T]) -> T:
-        """Return the result of ``work``, which is the whole run of a process."""
+        """Call ``work``, which is the whole run of a process, and return its result."""
         return work()
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
-        """Open the connections for a run that begins at ``states``; ``stack`` is closed at its end."""
+        """Open the connections for a run that begins at ``states``. The runner closes ``stack`` when the run ends."""
         self.run = run
         self.begin = states[0].view.round
 
     def ask_anew(self) -> AbstractContextManager[Collective | None]:
-        """Return the context in which the processes make another plan; an error in one is raised in all."""
+        """Return a context manager that yields a new collective for making another plan, or None in a single process.
+
+        An error in one process is raised in all.
+        """
         return nullcontext()
 
     def group_twin(self, twin: Plan, nodes: Sequence[Node]) -> Group:
@@ -194,10 +216,13 @@ class Backend(ABC):
 
     @abstractmethod
     def play(self, states: States) -> States:
-        """Play rounds until ``stop`` or termination, and have the run evaluate those that are due."""
+        """Run rounds until ``stop`` or until the method terminates, and return the states after them.
+
+        The runner is called back for each round that is due for evaluation.
+        """
 
     def clocks(self, states: States) -> Sequence[float]:
-        """Return the virtual times of states that are being evaluated; empty if there is no virtual clock."""
+        """Return the virtual times of the states that are being evaluated, or nothing without a virtual clock."""
         return ()
 
     def reached_by_all(self, round: int) -> int:
@@ -206,78 +231,82 @@ class Backend(ABC):
 
     @property
     def signal(self) -> int:
-        """The signal that stops the run; 0: none."""
+        """The number of the signal that stops the run, or 0 if none has arrived."""
         return self.signals.number
 
     def earliest_stop(self) -> int:
-        """Return the first round before which the loop can stop for sure."""
+        """Return the first round before which the loop is certain to be able to stop."""
         return 0
 
-    def on_signal(self, round: int, number: int) -> None:  # noqa: B027  # nothing by default, as the last four
-        """Take note of a signal, in its handler; ``round`` is the ``earliest_stop``."""
+    def on_signal(self, round: int, number: int) -> None:  # noqa: B027  # an optional hook
+        """React to a signal, inside its handler. ``round`` is the result of ``earliest_stop``."""
 
     def stop_together(self, states: States) -> States:
-        """Play on after a signal to the round at which all processes stop."""
+        """After a signal, continue to the round at which all processes stop, and return the states there."""
         return states
 
     def speaks(self) -> bool:
-        """Return whether this process tells the result: the first one, or after its death one survivor."""
+        """Return whether this process prints the result. The first process does, or one survivor if it has died."""
         return self.first
 
     def describe_stop(self, round: int) -> str:
-        """Return how to resume a run that a signal has stopped."""
+        """Return a message that says how to resume a run that a signal has stopped."""
         command = f"{self.launcher}dmtl run --resume {run_folder(self.plan.config)}"
         return f"stopped by {Signals(self.signal).name} after {round} rounds; go on with: {command}"
 
     def timeline(self) -> dict[str, Any]:
-        """Return where the time of this process went, as an event; empty if that was not noted."""
+        """Return an event that says how this process has spent its time, or an empty dict if that was not measured."""
         return {}
 
     def report(self, site: Site) -> None:  # noqa: B027
-        """Pass on what has become of the first rank of this process, once it has ended or failed."""
+        """Pass on the final status of the first rank of this process, once it has ended or failed."""
 
     def fail(self, error: BaseException) -> None:  # noqa: B027
-        """End this process alone after an error, if the others are to go on."""
+        """End only this process after an error, if the other processes are to continue."""
 
     def leave(self, states: States) -> None:  # noqa: B027
-        """Take leave of the other processes; the files are complete."""
+        """Disconnect from the other processes, once the files of this process are complete."""
 
     def share_results(self, content: bytes) -> Mapping[int, bytes]:
-        """Send ``content`` to the other processes after the run, and return theirs."""
+        """Send ``content`` to the other processes after the run, and return the content of each of them."""
         return {}
 
     def exit(self, code: int) -> None:  # noqa: B027
-        """End the transport, and with it the process if it has to: only the command line calls this."""
+        """Shut down the transport, and end the process if that requires it. Only the command line calls this."""
 
 
 def shape_mismatch(shapes: Sequence[tuple[int, int]]) -> str:
-    """Return an error message if the ranks' messages have different ``shapes`` (f, d); empty if all are the same."""
-    # The first that differs: one example is enough to find the cause.
+    """Return an error message if the ranks' messages have different ``shapes`` (f, d), or else an empty string."""
+    # Only the first rank that differs is named, because one example is enough to find the cause.
     rank = next((rank for rank, shape in enumerate(shapes) if shape != shapes[0]), 0)
     if not rank:
         return ""
     f, d = shapes[rank]
     f0, d0 = shapes[0]
-    mine, first = (str(d), str(d0)) if f == f0 == 1 else (f"{f} x {d}", f"{f0} x {d0}")
+    rank_size, reference_size = (str(d), str(d0)) if f == f0 == 1 else (f"{f} x {d}", f"{f0} x {d0}")
     return (
-        f"rank {rank} would send messages of {mine} numbers and rank 0 of {first}: their tasks have different numbers "
-        f"of parameters. Give all ranks one module, and data with the same columns and classes."
+        f"rank {rank} would send messages of {rank_size} numbers and rank 0 of {reference_size}: their tasks have "
+        f"different numbers of parameters. Give all ranks one module, and data with the same columns and classes."
     )
 
 
 def disagreement(digests: Sequence[str], shapes: Sequence[tuple[int, int]]) -> str:
-    """Return an error message if the processes have different ``digests`` of their run; empty if all are the same."""
-    different = [rank for rank, digest in enumerate(digests) if digest != digests[0]]
-    if not different:
+    """Return an error message if the processes have different ``digests`` of their run, or else an empty string."""
+    differing_ranks = [rank for rank, digest in enumerate(digests) if digest != digests[0]]
+    if not differing_ranks:
         return ""
-    shown = ", ".join(map(str, different[:8])) + (" ..." if len(different) > 8 else "")
-    ranks = f"rank {shown} is" if len(different) == 1 else f"ranks {shown} are"
+    rank_list = ", ".join(map(str, differing_ranks[:8])) + (" ..." if len(differing_ranks) > 8 else "")
+    subject = f"rank {rank_list} is" if len(differing_ranks) == 1 else f"ranks {rank_list} are"
     return shape_mismatch(shapes) or (
-        f"{ranks} about to run something else than rank 0: other settings, graph, data or version of dmtl, or numba on "
-        f"some ranks only (then give --sums numpy). Start all ranks with the same command, files and environment."
+        f"{subject} about to run something else than rank 0: other settings, graph, data or version of dmtl, or "
+        f"numba on some ranks only (then give --sums numpy). Start all ranks with the same command, files and "
+        f"environment."
     )
 
 
 def minimises(plan: Plan) -> bool:
-    """Return whether the training loss says how well a run went: a method that plans its rounds does not lower it."""
+    """Return whether the training loss shows how well a run went.
+
+    It does not for a method that plans its own rounds, because such a method does not lower it.
+    """
     return not plan.method.planned_rounds

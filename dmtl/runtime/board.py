@@ -1,4 +1,4 @@
-"""All messages of a round in one array, from which nodes, batches and other processes gather what they receive."""
+"""The array of all messages of a round, from which nodes, batches and other processes read their incoming messages."""
 
 from __future__ import annotations
 
@@ -17,37 +17,38 @@ from dmtl.core.types import Block, Outbox
 __all__ = ["ALL", "Board", "Link", "Reader", "Writer"]
 
 ALL = -1
-"""In place of a target: the message that a rank sends to all its neighbours."""
+"""The target of a link that stands for the common message, which a rank sends to all its neighbours."""
 
 Link = tuple[int, int]
-"""A source, and a target or ``ALL``."""
+"""A pair of a source rank and a target rank or ``ALL``."""
 
 
 class Board:
-    """The last messages of some nodes with one format of messages, and those on ``remote`` links from other processes.
+    """The latest messages of nodes that share a message format, and those on ``remote`` links from other processes.
 
-    Its rows are silence, the remote messages, the common message of each node, and one message for each link from a
-    node. The last are not touched, and so take no memory, until their node tells its targets apart.
+    The rows are, in this order: the mark of a missing message (``silence``), the remote messages, the common message of
+    each node, and one message for each link from a node. The rows of the links are not touched, and so take no memory,
+    until their node sends different messages to different targets.
     """
 
-    def __init__(self, nodes: Sequence[Node], remote: Sequence[Link] = ()) -> None:
-        common = ((node.view.rank, ALL) for node in nodes)
-        edges = ((node.view.rank, target) for node in nodes for target in node.view.targets)
-        self._row_of = {link: row for row, link in enumerate(chain(remote, common, edges), start=1)}
+    def __init__(self, nodes: Sequence[Node], remote_links: Sequence[Link] = ()) -> None:
+        common_links = ((node.view.rank, ALL) for node in nodes)
+        edge_links = ((node.view.rank, target) for node in nodes for target in node.view.targets)
+        self._row_of = {link: row for row, link in enumerate(chain(remote_links, common_links, edge_links), start=1)}
         shape, dtype = nodes[0].message_format
         self.rows: Block = np.zeros((1 + len(self._row_of), *shape), dtype)
         self.silence: Block = self.rows[:1]
-        """A missing message as a new mailbox has it. Checkpoints keep such rows, so their bits matter."""
+        """A missing message, bitwise equal to that in a new mailbox, because checkpoints store such rows."""
         self.silence.reshape(-1)[-1:] = silence(dtype)
-        self.remote: Block = self.rows[1 : 1 + len(remote)]
+        self.remote: Block = self.rows[1 : 1 + len(remote_links)]
         self.is_written = np.zeros(len(self.rows), bool)
-        """Which rows of links are in use. On any other link the common message of its source travels."""
-        self.is_written[1 : 1 + len(remote)] = True
+        """Whether the row of each link is in use. Any other link carries the common message of its source."""
+        self.is_written[1 : 1 + len(remote_links)] = True
         self.version = 0
-        """Counts the changes of ``is_written``."""
+        """The number of changes of ``is_written``."""
 
     def find_rows(self, links: Iterable[Link]) -> Indices:
-        """Return the row of each link, or that of silence if it has none."""
+        """Return the row of each link. A link without a row gets row 0, which holds a missing message."""
         return np.array([self._row_of.get(link, 0) for link in links], np.intp)
 
 
@@ -64,7 +65,7 @@ class Writer:
         self._has_edges = False
 
     def post(self, outbox: Outbox) -> None:
-        """Replace the last messages."""
+        """Replace the nodes' messages on the board by those in ``outbox``."""
         board = self._board
         layout = self._layout
         if self._version != board.version:  # The members of a batch may have had other writers.
@@ -80,14 +81,15 @@ class Writer:
                 self._mark_edges()
             board.rows[self._edges] = layout.flatten(outbox.edges) if layout else outbox.edges
         elif self._has_edges:
-            common = self.get_common()
-            board.rows[self._edges] = common[layout.owners] if layout else common
+            common_messages = self.get_common()
+            board.rows[self._edges] = common_messages[layout.owners] if layout else common_messages
 
     def get_common(self) -> Block:
         """Return the last common message of each node."""
         return self._board.rows[self._common]
 
     def _mark_edges(self) -> None:
+        """Mark the rows of the nodes' links as in use."""
         self._has_edges = True
         if not self._board.is_written[self._edges].all():
             self._board.is_written[self._edges] = True
@@ -95,12 +97,12 @@ class Writer:
 
 
 def _shorten(rows: Indices) -> Indices | slice:
-    """Return consecutive rows as a slice, which is faster to write."""
+    """Return the row indices as a slice if they are consecutive, because a slice is faster to write."""
     return slice(rows[0], rows[-1] + 1) if len(rows) and (np.diff(rows) == 1).all() else rows
 
 
 class Reader:
-    """Gathers the last messages on some links."""
+    """Reads the latest messages on some links from the board."""
 
     def __init__(self, board: Board, links: Sequence[Link]) -> None:
         self._board = board
@@ -111,7 +113,7 @@ class Reader:
 
     @classmethod
     def for_nodes(cls, board: Board, nodes: Sequence[Node]) -> Reader:
-        """Return the reader of what mailboxes hold: for each node its own message, and then those of its sources."""
+        """Return a reader in the layout of mailboxes: for each node its own message, and then those of its sources."""
         links = []
         for node in nodes:
             rank = node.view.rank

@@ -1,4 +1,4 @@
-"""What the backends with several processes have in common: how they plan together, and the exchange of a process."""
+"""The base class of the backends with several processes, which plans the run collectively and opens the exchange."""
 
 from __future__ import annotations
 
@@ -42,7 +42,10 @@ Planner = Callable[[Config, int, Collective], Plan]
 
 
 class Connected(Backend):
-    """A process that a launcher has started beside others. It has one node, or a group that is one to its transport."""
+    """The backend of a process that a launcher has started beside others.
+
+    Its ``unit`` is a single node, or a group of nodes that the transport treats as one node.
+    """
 
     unit: Node | Group
     exchange: Exchange
@@ -52,12 +55,12 @@ class Connected(Backend):
     plays_twin = False
     private_output = False
     command = ""
-    """how a user starts a ``{size}`` of such processes"""
+    """The command with which a user starts such a job, with the format field ``{size}`` for the number of processes."""
     address: str | None = None
-    """where this process may listen; empty: on all addresses of its host, None: nowhere"""
+    """The address on which this process may listen. An empty string means all addresses, and None means no port."""
 
     def __init__(self, collective: Collective, local_rank: int) -> None:
-        """``local_rank`` is the number of this process on its machine."""
+        """Create the backend. ``local_rank`` is the number of this process on its machine."""
         self.collective = collective
         self.first = collective.rank == 0
         self._local_rank = local_rank
@@ -67,14 +70,15 @@ class Connected(Backend):
     ) -> Plan:
         """Plan the run together with the other processes, and make the nodes of this one.
 
-        ``settings`` is called where its errors reach all processes. Raises AgreedError.
+        ``settings`` is a function that returns the configuration, so that its errors reach all processes too. Raises
+        AgreedError if any process fails, or plans a different run.
         """
         try:
             plan = self._plan_and_make_nodes(settings(), planner, ways)
             shape = self.unit.message_shape
-            sums = order_of_sums(self.nodes[0], plan.config.sums)
-            parts = (plan.job_identity, repr((shape, plan.config.twin)), __version__, sums)
-            identity = hashlib.sha256("".join(parts).encode()).hexdigest()
+            summation_order = order_of_sums(self.nodes[0], plan.config.sums)
+            identity_parts = (plan.job_identity, repr((shape, plan.config.twin)), __version__, summation_order)
+            identity = hashlib.sha256("".join(identity_parts).encode()).hexdigest()
             is_agreed = self.end_questions(identity)
         except DmtlError as error:
             self.compare(error)
@@ -82,64 +86,67 @@ class Connected(Backend):
         if not is_agreed:
             self.compare(None, identity, shape)
         if self.listens(plan, [*ways, *self.ways(plan)]):
-            one_machine = len({host for (host,) in self.gather([int(machine(), 16)])}) == 1
-            self.address = self.together(lambda: address_of(plan.config.interface, one_machine))
+            is_one_machine = len({host for (host,) in self.gather([int(machine(), 16)])}) == 1
+            self.address = self.together(lambda: address_of(plan.config.interface, is_one_machine))
         return plan
 
-    def listens(self, plan: Plan, ways: Sequence[Way]) -> bool:
-        """Return whether processes of this job may open a port; the same in all of them."""
-        return has(ways, Feature.ANY_TIME) and plan.config.returns and not plan.config.asynchronous
+    def listens(self, plan: Plan, restrictions: Sequence[Way]) -> bool:
+        """Return whether the processes of this job may open a port. The result is the same in all of them."""
+        return has(restrictions, Feature.ANY_TIME) and plan.config.returns and not plan.config.asynchronous
 
     def publish(self, arrivals: Arrivals, stack: ExitStack) -> None:
-        """Keep the port open, and the address book of this rank in the run folder, until ``stack`` is closed."""
+        """Keep the port open, and keep this rank's address book in the run folder, until ``stack`` is closed."""
         view = self.unit.view
         stack.callback(arrivals.close)
         arrivals.book.keep_in(self.folder, {*view.sources, *view.targets})
         stack.callback(arrivals.book.note_leave)
 
-    def _plan_and_make_nodes(self, config: Config, planner: Planner, ways: Sequence[Way]) -> Plan:
+    def _plan_and_make_nodes(self, config: Config, planner: Planner, restrictions: Sequence[Way]) -> Plan:
         collective = self.collective
-        later = config.join.count(ANY_TIME)
-        if later and not config.returns:
+        late_rank_count = config.join.count(ANY_TIME)
+        if late_rank_count and not config.returns:
             raise CompatibilityError(f"--join {config.join} needs open ports. Leave out --no-returns.")
-        if 0 < config.ranks < collective.size + later:
+        if 0 < config.ranks < collective.size + late_rank_count:
             raise CompatibilityError(
                 f"--ranks is {config.ranks} and {collective.size} processes were started. "
-                f"Start: {self.command.format(size=config.ranks - later)} ..."
+                f"Start: {self.command.format(size=config.ranks - late_rank_count)} ..."
             )
-        plan = self.take(planner(config, 0, collective), ways)
+        plan = self.take(planner(config, 0, collective), restrictions)
         plan.agree()
-        places = places_of(plan, collective.size, collective) if self.has_groups(plan) else None
+        placement = places_of(plan, collective.size, collective) if self.has_groups(plan) else None
         self.nodes = [plan.node(rank) for rank in plan.held]
-        self.unit = Group(self.nodes, places, collective.rank) if places else self.nodes[0]
+        self.unit = Group(self.nodes, placement, collective.rank) if placement else self.nodes[0]
         return plan
 
-    def take(self, plan: Plan, ways: Sequence[Way] = ()) -> Plan:
-        """Return a plan with its task on the device of this process; raise CompatibilityError if it cannot run here."""
-        check(plan, [*ways, *self.ways(plan)])
+    def take(self, plan: Plan, restrictions: Sequence[Way] = ()) -> Plan:
+        """Return the plan with its task on the device of this process.
+
+        Raises CompatibilityError if the plan needs a feature that is not supported here.
+        """
+        check(plan, [*restrictions, *self.ways(plan)])
         if not plan.task.uses_device:
             return plan
-        keep_pages(sparing=True)  # A network's gradients need the memory more than the time.
+        keep_pages(sparing=True)  # For a neural network, memory is scarcer than time.
         return replace(plan, task=plan.task.on(self._local_rank))
 
     def has_groups(self, plan: Plan) -> bool:
-        """Return whether a process may have other ranks than the one with its number."""
+        """Return whether a process may hold ranks other than the rank with its own number."""
         has_more_ranks = plan.topology.size > self.collective.size + len(plan.conditions.later)
         return has_more_ranks or plan.config.place or plan.steps_jointly
 
     def end_questions(self, identity: str) -> bool:
-        """Tell the others that this process has no more questions; return whether all are seen to have its run."""
+        """End the collective calls of planning; return whether all processes are known to have this ``identity``."""
         return False
 
     @abstractmethod
     def compare(self, error: DmtlError | None, identity: str = "", shape: tuple[int, int] = (0, 0)) -> None:
-        """Raise AgreedError if any process has an ``error``, or another ``identity`` of its run; collective.
+        """Raise AgreedError if any process has an ``error``, or a different ``identity`` of its run.
 
-        ``shape`` is that of the messages, the most frequent difference.
+        The call is collective. ``shape`` is the shape of the messages, which is the most frequent difference.
         """
 
     def together(self, work: Callable[[], T]) -> T:
-        """Return the result of ``work`` once it has succeeded in all processes."""
+        """Call ``work`` in every process, and return its local result once it has succeeded in all of them."""
         try:
             result = work()
         except DmtlError as error:
@@ -149,7 +156,10 @@ class Connected(Backend):
         return result
 
     def gather_results(self, work: Callable[[], int]) -> tuple[int, list[int]]:
-        """Return the result of ``work`` here and in each process. Errors are compared only if there are any."""
+        """Call ``work`` in every process, and return its local result and the list of all processes' results.
+
+        The processes compare their errors only if there are any.
+        """
         try:
             result = work()
         except DmtlError as error:
@@ -163,34 +173,34 @@ class Connected(Backend):
 
     @property
     def ranks(self) -> Sequence[Sequence[int]]:
-        """The ranks of this process."""
+        """A list whose only entry is the list of this process's ranks."""
         return [[node.view.rank for node in self.nodes]]
 
     def open(self, plan: Plan) -> None:
-        """Take the plan that ``plan_together`` has returned."""
+        """Adopt the plan that ``plan_together`` has returned."""
         super().open(plan)
         self.folder = run_folder(plan.config)
         self._reached = guaranteed_round(plan, self.nodes[0])
-        waits = self.unit.message_shape[0] and not (plan.changing or plan.topology.directed)
-        self.reach = plan.topology.size + 2 if waits else inf
-        """rounds by which another process may be ahead"""
+        waits_for_neighbours = self.unit.message_shape[0] and not (plan.changing or plan.topology.directed)
+        self.reach = plan.topology.size + 2 if waits_for_neighbours else inf
+        """The largest number of rounds by which another process may be ahead."""
 
     def reached_by_all(self, round: int) -> int:
-        """Return the round that follows from the graph."""
+        """Return the round that, given the graph, all ranks have reached when this process has reached ``round``."""
         return self._reached(round)
 
     def earliest_stop(self) -> int:
-        """Return the first round before which the loop can stop: it may have begun the one after ``stop.state``."""
+        """Return the first round before which the loop can stop. It may have begun the round after ``stop.state``."""
         if self.plan.config.asynchronous:
             return 0
         return self.stop.state.view.round + 2 if self.stop.state else self.begin + 1
 
     @abstractmethod
     def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
-        """Return the bare exchange of a process that begins at ``states``."""
+        """Open and return the unwrapped exchange of a process that begins at ``states``."""
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
-        """Open the exchange, inside those that trace, pace and time it."""
+        """Open the exchange, and wrap it for tracing, pacing and timing as the settings require."""
         super().connect(run, states, stack)
         config = self.plan.config
         unit = self.unit
@@ -219,45 +229,48 @@ class Connected(Backend):
             self.exchange = TimedExchange(self.exchange, self._timing)
 
     def play(self, states: States) -> States:
-        """Play rounds; a single node takes the loop that has no list in it."""
+        """Run rounds, and return the states after them. A single node uses the loop for one state."""
         unit = self.unit
         config = self.plan.config
         if isinstance(unit, Group):
             return unit.run(self.exchange, config.rounds, self._evaluate, config.every, states, self.stop, self._watch)
 
-        def record(state: Any) -> None:
+        def evaluate_state(state: Any) -> None:
             self._evaluate([state])
 
-        def play_and_watch(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
+        def run_and_watch_round(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
             state = (play_rushing if node.rushing else play_round)(node, exchange, state)
             self._watch([state])
             return state
 
-        play = play_and_watch if self.watch else None
-        return [run(unit, self.exchange, config.rounds, record, config.every, states[0], self.stop, play)]
+        round_function = run_and_watch_round if self.watch else None
+        return [
+            run(unit, self.exchange, config.rounds, evaluate_state, config.every, states[0], self.stop, round_function)
+        ]
 
     def _watch(self, states: States) -> None:
+        """Pass the states to the ``watch`` callback, and exclude its time from the pacing."""
         if self.watch:
-            began = monotonic()
+            start_time = monotonic()
             with self._timing.span("twin") if self._timing else nullcontext():
                 self.watch(states)
-            if self._pacing:  # Slow ranks would multiply the time that their twins wait for each other.
-                self._pacing.exclude(monotonic() - began)
+            if self._pacing:  # A slowed rank would otherwise multiply the waiting time of its twin.
+                self._pacing.exclude(monotonic() - start_time)
 
     def _evaluate(self, states: States) -> None:
         with self._timing.span("write") if self._timing else nullcontext():
             self.run.evaluate(states)
 
     def before(self, stop: Stop) -> States:
-        """Return the states before the round that is being played; empty before the first one."""
+        """Return the states from which the current round began, or an empty tuple before the first round."""
         if stop.state is None:
             return ()
         return cast(GroupState, stop.state).nodes if isinstance(self.unit, Group) else [stop.state]
 
     def timeline(self) -> dict[str, Any]:
-        """Return the spans of this process."""
+        """Return an event with the timed spans of this process, or an empty dict if they were not measured."""
         return self._timing.note() if self._timing else {}
 
     def on_return(self, neighbour: int, round: int) -> None:
-        """Note that a neighbour takes part from a round on."""
+        """Log that a neighbour takes part in the run from ``round`` on."""
         self.run.note("returned", neighbour=neighbour, round=round)

@@ -16,26 +16,40 @@ T = TypeVar("T")
 
 
 class Evaluation:
-    """What observers get: all nodes of a process at once, or one of them where ranks do not wait for each other.
+    """The nodes and states of one round, as they are passed to the observers.
 
-    Numbers are computed when they are first read, because some callers need the losses only.
+    It holds all nodes of a process, or a single node if the ranks do not wait for each other. Losses and metrics are
+    computed when they are first read, because some callers need only the losses.
     """
 
     def __init__(self, nodes: Sequence[Node], states: Sequence[NodeState], clocks: Sequence[float] = ()) -> None:
-        """``clocks`` are the virtual times of the nodes; empty: the run has none."""
+        """Create the evaluation. ``clocks`` are the virtual times of the nodes, if the run has a virtual clock."""
         self.nodes = nodes
         self.states = states
         self.clocks = clocks
         self.round = round_of(states)
 
-    def reuse(self, earlier: Evaluation | None) -> None:
-        """Take the numbers that an earlier evaluation has computed, if it had the very same nodes and models."""
+    def reuse(self, earlier_evaluation: Evaluation | None) -> None:
+        """Copy the losses and metrics that an earlier evaluation has computed, if it had the same nodes and models."""
         self._models = list_model_arrays(self.states)  # A driver may change its list of states later.
-        if earlier and self.nodes is earlier.nodes and all(map(is_, self._models, earlier._models)):
-            vars(self).update({name: vars(earlier)[name] for name in ("losses", "numbers") if name in vars(earlier)})
+        if (
+            earlier_evaluation
+            and self.nodes is earlier_evaluation.nodes
+            and all(map(is_, self._models, earlier_evaluation._models))
+        ):
+            vars(self).update(
+                {
+                    name: vars(earlier_evaluation)[name]
+                    for name in ("losses", "numbers")
+                    if name in vars(earlier_evaluation)
+                }
+            )
 
     def of_all(self, function: Callable[[Node, NodeState], T]) -> list[T]:
-        """Return a pure function of each node and its state; see ``_node_batches.of_all``."""
+        """Apply a pure function to each node and its state, with one call for all members of a batch.
+
+        Arrays in the function's result may be returned as lists.
+        """
         return of_all(function, self.nodes, self.states)
 
     @cached_property
@@ -47,4 +61,4 @@ class Evaluation:
     def numbers(self) -> list[dict[str, float]]:
         """The loss and the metrics of each node."""
         metrics = self.of_all(lambda node, state: node.algorithm.evaluate(state.model, node.task))
-        return [{"loss": loss, **own} for loss, own in zip(self.losses, metrics, strict=True)]
+        return [{"loss": loss, **node_metrics} for loss, node_metrics in zip(self.losses, metrics, strict=True)]

@@ -2,14 +2,14 @@
 
 Theory of operation
 -------------------
-``Places`` says which process has which rank; all processes work it out alike. A ``Group`` has the nodes of one process.
-Within it messages are copied, as in the simulator. What goes to another process travels together: one message for each
-pair of processes and round, with a slot for each rank that has neighbours there. A rank that sends all neighbours the
-same has one slot, others one for each neighbour. So the nodes get the same bytes as with a process for each rank, and
-their models have the same bits.
+``Places`` assigns the ranks to processes, and all processes compute the same assignment. A ``Group`` has the nodes of
+one process. Within it messages are copied, as in the simulator. Messages to another process are bundled: there is one
+message for each pair of processes and round, with a slot for each rank that has neighbours there. A rank that sends the
+same message to all neighbours has one slot, and any other rank has one for each neighbour. So the nodes get the same
+bytes as with a process for each rank, and their models are bitwise equal.
 
-To the transport a group is a node: its neighbours are processes, its state is that of all its nodes. If a process dies,
-all its ranks fall silent at once.
+To the transport a group is a node: its neighbours are processes, and its state is that of all its nodes. If a process
+dies, all its ranks fall silent at once.
 
 Rushing attackers receive before they send. Where there are any, each pair of processes exchanges two messages in a
 round: first those of honest ranks, then those of rushing ones.
@@ -44,98 +44,111 @@ Record = Callable[[States], None]
 
 
 class Places(NamedTuple):
-    """Which process has which rank, and what each of them sends."""
+    """The assignment of ranks to processes, with the links and the ranks that need special slots or timing."""
 
     process: NDArray[np.int64]
-    """(n,) of each rank"""
+    """The process of each rank, with the shape (n,)."""
     links: Links
     edgewise: Collection[int]
-    """ranks that may send each neighbour something else"""
+    """The ranks that may send a different message to each neighbour."""
     rushing: Collection[int]
-    """ranks that receive before they send"""
+    """The ranks that receive before they send."""
 
     def ranks(self, process: int) -> list[int]:
-        """Return the ranks of a process, ascending."""
+        """Return the ranks of a process in ascending order."""
         ranks: list[int] = np.flatnonzero(self.process == process).tolist()
         return ranks
 
     def slots(self) -> NDArray[np.int64]:
-        """Return (m, 4) what travels between processes: from process, to process, source, and target or ``ALL``.
+        """Return the slots of all messages between processes, with the shape (m, 4).
 
-        In that order, so both ends agree on it.
+        The columns are the sending process, the receiving process, the source rank, and the target rank or ``ALL``. The
+        rows are sorted, so both processes agree on their order.
         """
-        ends = self.process[self.links.source], self.process[self.links.target]
-        single = np.isin(self.links.source, np.fromiter(self.edgewise, np.int64, len(self.edgewise)))
-        rows = np.column_stack((*ends, self.links.source, np.where(single, self.links.target, ALL)))
-        return np.unique(rows[ends[0] != ends[1]], axis=0)
+        end_processes = self.process[self.links.source], self.process[self.links.target]
+        is_edgewise = np.isin(self.links.source, np.fromiter(self.edgewise, np.int64, len(self.edgewise)))
+        rows = np.column_stack((*end_processes, self.links.source, np.where(is_edgewise, self.links.target, ALL)))
+        return np.unique(rows[end_processes[0] != end_processes[1]], axis=0)
 
 
 def places_of(plan: Plan, processes: int, collective: Collective | None = None) -> Places:
-    """Return the places of the ranks: the plan's with a ``collective``, otherwise among new ``processes``."""
+    """Return the assignment of ranks to processes.
+
+    With a ``collective``, or for a method that steps its nodes jointly, it is the plan's own assignment. Otherwise the
+    ranks are divided among ``processes`` new processes.
+    """
     links = plan.topology.mixing.links
     if plan.steps_jointly:
         return Places(plan.process, links, (), ())
-    attacking = [rank for rank, parts in plan.byzantine.items() if parts.attack]
-    by_edge = False
+    attacker_ranks = [rank for rank, faults in plan.byzantine.items() if faults.attack]
+    sends_per_edge = False
     if not getattr(plan.algorithm, "_broadcasts", False):
-        node = next((plan.node(rank) for rank in plan.held if rank not in attacking), None)
-        by_edge = node is not None and node.send(node.start())[0].edges is not None
-        by_edge = any(collective.ask("edgewise", lambda: by_edge, bool)) if collective else by_edge
-    rushing = [rank for rank in attacking if (attack := plan.byzantine[rank].attack) and attack.rushing]
+        node = next((plan.node(rank) for rank in plan.held if rank not in attacker_ranks), None)
+        sends_per_edge = node is not None and node.send(node.start())[0].edges is not None
+        sends_per_edge = any(collective.ask("edgewise", lambda: sends_per_edge, bool)) if collective else sends_per_edge
+    rushing_ranks = [rank for rank in attacker_ranks if (attack := plan.byzantine[rank].attack) and attack.rushing]
     process = plan.process if collective else plan.divided(processes)
-    return Places(process, links, range(links.size) if by_edge else attacking, rushing)
+    return Places(process, links, range(links.size) if sends_per_edge else attacker_ranks, rushing_ranks)
 
 
 class TwinExchange(Exchange):
     """The exchange of the silent twin's group. A round raises TransportError once a neighbour has left."""
 
     has_run_ended = False
-    """Whether the attacked run has terminated here. A round also fails where neighbours differ in this, because one
-    would then wait for the other's twin, and the other for its run."""
+    """Whether the attacked run has terminated here.
+
+    A round also fails if neighbours differ in this flag, because one would then wait for the other's twin, and the
+    second for the run of the first.
+    """
 
 
 class GroupState(NamedTuple):
     """The states of all nodes of a group."""
 
     view: View
-    """of the process; its round is that of all nodes"""
+    """The view of the process. Its round is the round of all its nodes."""
     nodes: Sequence[NodeState]
 
     @property
     def model(self) -> Sequence[NodeState]:
-        """What ``Group.done`` asks for."""
+        """The states of the nodes, which the loop passes to ``Group.done`` in place of a model."""
         return self.nodes
 
 
 class Group:
-    """The nodes of one process, as one node of the transport."""
+    """The nodes of one process, which the transport treats as a single node."""
 
     rushing = False
     attack = None
     channel = None
 
     def __init__(self, nodes: Sequence[Node], places: Places, process: int) -> None:
-        """``nodes`` are those of ``places.ranks(process)``, in that order."""
+        """Create the group of a ``process``. ``nodes`` are the nodes of its ranks, in ascending order of rank."""
         self.nodes = {node.view.rank: node for node in nodes}
         self.places = places
         self.rushing_ranks = frozenset(places.rushing)
-        """of all processes"""
+        """The rushing ranks of all processes."""
         self.slot, self.dtype = nodes[0].message_format
-        """shape and type of a rank's message"""
+        """The shape and the dtype of one rank's message."""
         slots = places.slots()
         self.slot_bytes = prod(self.slot) * self.dtype.itemsize
         self.slot_count = int(np.unique(slots[:, :2], axis=0, return_counts=True)[1].max(initial=0))
-        """of the longest border, for which all buffers have room"""
+        """The largest number of slots in a message between two processes. All buffers have room for that many."""
         self.message_shape = measure_frame(self.slot_count * self.slot_bytes, self.dtype) if self.slot_bytes else (1, 0)
-        sent, received = (slots[slots[:, end] == process] for end in (0, 1))
-        self.out = {int(other): sent[sent[:, 1] == other, 2:].tolist() for other in np.unique(sent[:, 1])}
-        """process -> (source, target) of each slot that it gets"""
-        self.into = {int(other): received[received[:, 0] == other, 2:].tolist() for other in np.unique(received[:, 0])}
-        none = np.zeros(0)
+        sent_slots, received_slots = (slots[slots[:, column] == process] for column in (0, 1))
+        self.out = {
+            int(peer): sent_slots[sent_slots[:, 1] == peer, 2:].tolist() for peer in np.unique(sent_slots[:, 1])
+        }
+        """Maps each neighbouring process to the (source, target) pairs of the slots that are sent to it."""
+        self.into = {
+            int(peer): received_slots[received_slots[:, 0] == peer, 2:].tolist()
+            for peer in np.unique(received_slots[:, 0])
+        }
+        empty = np.zeros(0)
         self.view = View(
-            process, tuple(self.into), tuple(self.out), none, none, none, 0, False, (), np.ones(len(self.into)), 0
+            process, tuple(self.into), tuple(self.out), empty, empty, empty, 0, False, (), np.ones(len(self.into)), 0
         )
-        """what the transport asks for: neighbours, and no weights"""
+        """The view that the transport needs. Its neighbours are processes, and it has no weights."""
         self.algorithm = self
         self._network: LocalRound | None = None
         self._joint = JointNodes(nodes, places.process) if nodes[0].algorithm._joint_rounds() else None
@@ -144,12 +157,12 @@ class Group:
 
     @property
     def message_format(self) -> tuple[tuple[int, int], np.dtype[Any]]:
-        """Shape and type of a message as it is transmitted."""
+        """The shape and the dtype of a message as it is transmitted."""
         return self.message_shape, self.dtype
 
     @property
     def message_bytes(self) -> int:
-        """Bytes of a message as it is transmitted."""
+        """The size in bytes of a message as it is transmitted."""
         return self.message_shape[1] * self.dtype.itemsize
 
     def mailbox(self) -> Mailbox:
@@ -160,9 +173,9 @@ class Group:
         """Return the processes that send to this one, and those that it sends to."""
         return list(self.view.sources), list(self.view.targets)
 
-    def state(self, nodes: Sequence[NodeState]) -> GroupState:
-        """Return the state of the group with these of its nodes."""
-        return GroupState(self.view._replace(round=round_of(nodes)), nodes)
+    def state(self, node_states: Sequence[NodeState]) -> GroupState:
+        """Return the group's state that holds the given states of its nodes."""
+        return GroupState(self.view._replace(round=round_of(node_states)), node_states)
 
     def done(self, model: Sequence[NodeState]) -> bool:
         """Return whether the methods of all nodes have terminated."""
@@ -178,18 +191,23 @@ class Group:
         stop: Stop | None,
         watch: Record | None = None,
     ) -> States:
-        """Play rounds like ``loop.run``, from the states of all nodes; ``watch`` gets them after every round."""
+        """Run rounds like ``loop.run``, and return the states of all nodes after them.
 
-        def play(_: object, exchange: Exchange, state: GroupState) -> GroupState:
-            after = self.advance(state.nodes, exchange)
+        ``record`` receives the states when an evaluation is due, and ``watch`` receives them after every round.
+        """
+
+        def run_group_round(_: object, exchange: Exchange, state: GroupState) -> GroupState:
+            new_states = self.advance(state.nodes, exchange)
             if watch:
-                watch(after)
-            return self.state(after)
+                watch(new_states)
+            return self.state(new_states)
 
-        recording: Any = (lambda state: record(state.nodes)) if record else None
-        start = cast("Any", self.state(states))
-        end: Any = run(cast("Any", self), exchange, rounds, recording, every, start, stop, play)
-        return cast(GroupState, end).nodes
+        record_group: Any = (lambda state: record(state.nodes)) if record else None
+        initial_state = cast("Any", self.state(states))
+        final_state: Any = run(
+            cast("Any", self), exchange, rounds, record_group, every, initial_state, stop, run_group_round
+        )
+        return cast(GroupState, final_state).nodes
 
     def advance(self, states: States, exchange: Exchange | None) -> States:
         """Return the states after one round. A process that has all ranks needs no ``exchange``."""
@@ -219,7 +237,7 @@ class SingleRank(Group):
 
 
 class _Border:
-    """Carries the messages of a group; see ``simulated.Border``."""
+    """Carries the messages between a group and its neighbouring processes; see ``simulated.Border``."""
 
     def __init__(self, group: Group, exchange: Exchange) -> None:
         self.rushing = group.rushing_ranks
@@ -232,7 +250,7 @@ class _Border:
         self._readers: list[Reader] = []
 
     def _view_slots(self, messages: Block) -> NDArray[Any]:
-        """Return (k, slots, f, d) of the messages between processes; a method without messages has slots of size 0."""
+        """Return a view (k, slots, f, d) of messages between processes. Slots are empty if the method sends none."""
         contents = messages[:, 0, LENGTH_BYTES // messages.itemsize : -1]
         return contents.reshape(len(messages), self._group.slot_count, *self._group.slot)
 
@@ -242,11 +260,11 @@ class _Border:
 
     def swap(self, board: Board) -> None:
         """Exchange one message with each neighbouring process."""
-        outgoing = self._group.out.values()
+        outgoing_slots = self._group.out.values()
         self._readers = self._readers or [
-            Reader(board, [self._find_link(*slot) for slot in slots]) for slots in outgoing
+            Reader(board, [self._find_link(*slot) for slot in slots]) for slots in outgoing_slots
         ]
-        for reader, slots, content in zip(self._readers, outgoing, self._view_slots(self._room), strict=True):
+        for reader, slots, content in zip(self._readers, outgoing_slots, self._view_slots(self._room), strict=True):
             reader.read(content[: len(slots)])
         self._exchange.send(Outbox((), self._room))
         inbox = self._exchange.receive()

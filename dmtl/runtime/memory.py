@@ -1,4 +1,4 @@
-"""Spend less time on freeing memory: large arrays are made anew in every round, and small objects stay."""
+"""Reduces the time spent on freeing memory, since large arrays are allocated in every round and small objects last."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _TRIM_THRESHOLD = -1
 _MMAP_THRESHOLD = -3
 _LARGEST = 32 * 1024 * 1024
 _SMALL = 1024 * 1024
-"""glibc's own limit for blocks from the heap, and the limit where memory is scarcer than time"""
+"""``_LARGEST`` is glibc's own limit for blocks from the heap. ``_SMALL`` replaces it if memory is scarcer than time."""
 _OBJECTS_BETWEEN_COLLECTIONS = 500_000
 
 
@@ -30,11 +30,11 @@ def collect_rarely() -> Iterator[None]:
 
 
 def keep_pages(sparing: bool = False) -> bool:
-    """Tell the C library to keep freed blocks of up to 32 MiB, or 1 MiB if ``sparing``; return whether it does.
+    """Make the C library keep freed blocks of up to 32 MiB, or 1 MiB if ``sparing``; return whether that succeeded.
 
     Without this, glibc maps and unmaps every array above its threshold, and at 100,000 parameters the page faults cost
-    more than the arithmetic. The gradient of a neural network takes a hundred times as long as they do, and its many
-    freed vectors could double the memory of the process: be ``sparing`` there.
+    more than the arithmetic. Use ``sparing`` for a neural network: its gradient takes a hundred times as long as the
+    page faults, and its many freed vectors could double the memory of the process.
     """
     if not sys.platform.startswith("linux"):
         return False

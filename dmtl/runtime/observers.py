@@ -1,4 +1,4 @@
-"""Who hears of a run while it lasts, and what it returns at its end."""
+"""The observers that follow a run while it lasts, and the outcome that it returns at its end."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ __all__ = [
 ]
 
 Reason = Literal["rounds", "goal", "time", "signal", "left", "death"]
-"""why a run has ended: all rounds are done, its method has terminated, its seconds are over, a signal has stopped it,
-all neighbours have left, or it cannot go on without a rank that has died"""
+"""The reason why a run has ended: all rounds are done, its method has terminated, its time limit is reached, a signal
+has stopped it, all neighbours have left, or it cannot go on without a rank that has died."""
 
 
 class RunWarning(UserWarning):
-    """Something may make the result of a run other than expected."""
+    """A warning that the result of a run may differ from what the user expects."""
 
 
 def warn(texts: Iterable[str], category: type[Warning] = RunWarning) -> None:
@@ -56,11 +56,11 @@ class Message(NamedTuple):
     text: str
     warning: bool = False
     urgent: bool = False
-    """whether even a quiet run shows it; any process may have such a one, and only the first has the others"""
+    """Whether even a quiet run shows it. Any process may emit urgent messages, but only the first emits others."""
 
 
 class LastSteps(NamedTuple):
-    """How far a process is with personalising its ranks and their silent twins."""
+    """The progress of a process in personalising the models of its ranks and of their silent twins."""
 
     done: int
     total: int
@@ -68,29 +68,29 @@ class LastSteps(NamedTuple):
 
 
 class Observer:
-    """Hears of a run; every method does nothing by default."""
+    """The base class of objects that receive the events of a run. Every method does nothing by default."""
 
     def on_begin(self) -> None:
-        """Take note that the run has passed its checks, before any other sentence about it."""
+        """Handle the start of a run that has passed its checks, before any other message about it."""
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
-        """Take an evaluation."""
+        """Handle an evaluation."""
 
     def on_last_steps(self, progress: LastSteps) -> None:
-        """Take the progress of personalising; while none is done, it is a prediction."""
+        """Handle the progress of personalising. Until a step is done, the time left is a prediction."""
 
     def on_message(self, message: Message) -> None:
-        """Take a sentence for the user."""
+        """Handle a message for the user."""
 
     def close(self) -> None:
-        """Take note that no evaluation follows."""
+        """Handle the end of the run, after which no evaluation follows."""
 
 
 class Warner(Observer):
     """Issues each warning at once, for a run that the caller's own loop drives."""
 
     def on_message(self, message: Message) -> None:
-        """Warn of a warning."""
+        """Issue a Python warning if the message is a warning."""
         if message.warning:
             warn([message.text])
 
@@ -100,20 +100,23 @@ class History(Observer):
 
     def __init__(self) -> None:
         self._rows: dict[int, dict[int, Mapping[str, float]]] = {}
-        """round -> rank -> numbers"""
+        """The loss and the metrics, by round and then by rank."""
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
-        """Keep the numbers."""
+        """Store the loss and the metrics of each node."""
         ranks = [node.view.rank for node in evaluation.nodes]
         self._rows.setdefault(evaluation.round, {}).update(zip(ranks, evaluation.numbers, strict=True))
 
     def arrays(self) -> dict[str, NDArray[Any]]:
-        """Return "round" (m,), and (m, ranks) for the loss and each metric; NaN where a rank lacks a number."""
+        """Return the m evaluated rounds under "round", and an array (m, ranks) for the loss and for each metric.
+
+        An entry is NaN if the rank has no such value in that round.
+        """
         rounds = sorted(self._rows)
         rows = [self._rows[round] for round in rounds]
         ranks = sorted({rank for row in rows for rank in row})
         arrays: dict[str, NDArray[Any]] = {"round": np.array(rounds)}
-        for name in dict.fromkeys(name for row in rows for numbers in row.values() for name in numbers):
+        for name in dict.fromkeys(name for row in rows for metrics in row.values() for name in metrics):
             arrays[name] = np.array([[row.get(rank, {}).get(name, np.nan) for rank in ranks] for row in rows])
         return arrays
 
@@ -123,37 +126,41 @@ class TrustLog(Observer):
 
     def __init__(self) -> None:
         self.rounds: dict[int, list[dict[str, Any]]] = {}
-        """rank -> the ``round`` of each evaluation, with what ``recorder.observe`` has seen in it"""
+        """For each rank, the ``round`` of each evaluation with the trust and the status of its messages."""
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Keep the trust and the status of each message."""
-        for node, seen in zip(evaluation.nodes, evaluation.of_all(observe), strict=True):
-            event = {"round": evaluation.round, "trust": np.array(seen["trust"]), "status": tuple(seen["status"])}
+        for node, observation in zip(evaluation.nodes, evaluation.of_all(observe), strict=True):
+            event = {
+                "round": evaluation.round,
+                "trust": np.array(observation["trust"]),
+                "status": tuple(observation["status"]),
+            }
             self.rounds.setdefault(node.view.rank, []).append(event)
 
 
 class Outcome(NamedTuple):
-    """How a run has ended in this process."""
+    """The result of a run in this process."""
 
     states: Sequence[NodeState]
-    """of the nodes of this process; empty if a resumed run was finished already"""
+    """The final states of this process's nodes. There are none if a resumed run was already finished."""
     history: Mapping[str, NDArray[Any]]
-    """``History.arrays``; empty unless it was asked for"""
+    """The result of ``History.arrays``, which is empty unless the history was requested."""
     warnings: tuple[str, ...]
     reason: Reason
     round: int
     ending: str = ""
-    """how near the run came to its goal; empty if it has none"""
+    """A sentence on how near the run came to its stopping criterion, or an empty string if it has none."""
     unconverged: str = ""
-    """the ``ending`` or the warning that says that more rounds would give other models; empty if there is none"""
+    """The ``ending`` or the warning that says that more rounds would change the models, or an empty string."""
     signal: int = 0
     folder: Path | None = None
     cut_off: bool = False
-    """whether an edge between honest ranks fell silent, and was still missing at the end"""
+    """Whether an edge between honest ranks fell silent, and was still missing at the end."""
     influences: Mapping[int, Influence] = {}
-    """what the attack did to each honest rank; empty unless that was measured"""
+    """The influence of the attack on each honest rank, which is empty unless it was measured."""
     falling: str = ""
-    """the sentence that says that the losses were still falling, where that is no reason for a warning"""
+    """A sentence that says that the losses were still falling, if that is no reason for a warning."""
 
     @property
     def stopped(self) -> bool:
@@ -162,7 +169,7 @@ class Outcome(NamedTuple):
 
     @property
     def exit_code(self) -> int:
-        """What the command line returns."""
+        """The exit code of the command line."""
         if self.reason == "death" or (self.cut_off and not self.stopped):
             return TransportError.exit_code
         return 128 + self.signal if self.stopped else 0

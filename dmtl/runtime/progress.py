@@ -15,7 +15,7 @@ from dmtl.runtime.observers import LastSteps, Observer
 __all__ = ["Plateau", "ProgressBar", "TimeLeft", "describe_last_steps"]
 
 LONG = 1.0
-"""seconds of a run after which its bar appears"""
+"""The number of seconds after which the progress bar of a run appears."""
 _FLAT = 0.01
 """An error has stopped moving if it stays within this share of its last value."""
 _LEAST_EVALUATIONS = 5
@@ -29,10 +29,10 @@ _METRICS = {
 
 
 class TimeLeft:
-    """Estimates the rest of a run from its speed since the first evaluation, which may be that of a resumed run."""
+    """Estimates the remaining time of a run from its speed since the first evaluation, also after it has resumed."""
 
     def __init__(self, rounds: int, may_stop: bool, personalises: bool = False) -> None:
-        """With ``may_stop`` the run has a goal, and ``rounds`` are only its limit."""
+        """Start the estimate. With ``may_stop`` the run has a stopping criterion, and ``rounds`` is only its limit."""
         self._rounds = rounds
         self._may_stop = may_stop
         self._first: tuple[int, float] | None = None
@@ -40,12 +40,12 @@ class TimeLeft:
         self.last_step_seconds: float | None = None if personalises else 0.0
         """The time of personalising after the rounds, or None while it is unknown."""
 
-    def update(self, done: int, now: float) -> None:
-        """Take note that so many rounds are done at that time."""
-        self._first = self._first or (done, now)
-        first_round, began = self._first
-        if done > first_round:
-            self._seconds = (now - began) * (self._rounds - done) / (done - first_round)
+    def update(self, finished_rounds: int, now: float) -> None:
+        """Record that ``finished_rounds`` rounds are complete at the time ``now``."""
+        self._first = self._first or (finished_rounds, now)
+        first_round, start_time = self._first
+        if finished_rounds > first_round:
+            self._seconds = (now - start_time) * (self._rounds - finished_rounds) / (finished_rounds - first_round)
 
     def describe(self) -> str:
         """Return a clause such as ", about 3 min left", or an empty string if there is no estimate."""
@@ -58,8 +58,8 @@ class TimeLeft:
 
 def _describe_duration(seconds: float) -> str:
     units = (("days", 86400), ("h", 3600), ("min", 60))
-    unit, length = next((pair for pair in units if seconds >= 2 * pair[1]), ("s", 1))
-    return f"{max(1, round(seconds / length))} {unit}"
+    unit, unit_seconds = next((pair for pair in units if seconds >= 2 * pair[1]), ("s", 1))
+    return f"{max(1, round(seconds / unit_seconds))} {unit}"
 
 
 def describe_last_steps(progress: LastSteps) -> str:
@@ -74,47 +74,58 @@ class Plateau:
     It never ends the run: other ranks may still learn, and an attack may begin later.
     """
 
-    def __init__(self, ranks: int, byzantine: Collection[int]) -> None:
-        self._honest = ranks - len(byzantine)
+    def __init__(self, rank_count: int, byzantine: Collection[int]) -> None:
+        self._honest = rank_count - len(byzantine)
         self._byzantine = byzantine
         self._errors: list[tuple[int, float]] = []
         self._subject = ""
 
     def update(self, evaluation: Evaluation) -> None:
-        """Keep the mean error of an evaluation."""
+        """Record the mean error of the honest ranks in an evaluation."""
         ranks = (node.view.rank for node in evaluation.nodes)
-        honest = {rank: own for rank, own in zip(ranks, evaluation.numbers, strict=True) if rank not in self._byzantine}
-        for metric, name in _METRICS.items():
-            errors = {rank: own[metric] for rank, own in honest.items() if isfinite(own.get(metric, nan))}
+        honest_metrics = {
+            rank: metrics
+            for rank, metrics in zip(ranks, evaluation.numbers, strict=True)
+            if rank not in self._byzantine
+        }
+        for metric, label in _METRICS.items():
+            errors = {
+                rank: metrics[metric] for rank, metrics in honest_metrics.items() if isfinite(metrics.get(metric, nan))
+            }
             if errors:
                 self._errors.append((evaluation.round, sum(errors.values()) / len(errors)))
-                whose = f" of rank {min(errors)}" if len(errors) == 1 else f" of {len(errors)} ranks"
-                self._subject = f"the {name}{'' if len(errors) == self._honest else whose}"
+                rank_phrase = f" of rank {min(errors)}" if len(errors) == 1 else f" of {len(errors)} ranks"
+                self._subject = f"the {label}{'' if len(errors) == self._honest else rank_phrase}"
                 return
 
     def describe(self) -> str:
         """Return a sentence if the error has stopped moving, and otherwise an empty string."""
         if not self._errors:
             return ""
-        done, last = self._errors[-1]
-        flat = [*takewhile(lambda pair: abs(pair[1] - last) <= _FLAT * abs(last), reversed(self._errors))]
-        since = flat[-1][0]
-        if len(flat) < _LEAST_EVALUATIONS or 2 * since > done:
+        last_round, last_error = self._errors[-1]
+        plateau = [
+            *takewhile(lambda pair: abs(pair[1] - last_error) <= _FLAT * abs(last_error), reversed(self._errors))
+        ]
+        plateau_start = plateau[-1][0]
+        if len(plateau) < _LEAST_EVALUATIONS or 2 * plateau_start > last_round:
             return ""
-        sentence = f"{self._subject} has stopped moving: within {100 * _FLAT:g} % of {last:.3g} since round {since}"
-        return f"{sentence}; --rounds {since} would end there." if since else f"{sentence}."
+        sentence = (
+            f"{self._subject} has stopped moving: within {100 * _FLAT:g} % of {last_error:.3g} "
+            f"since round {plateau_start}"
+        )
+        return f"{sentence}; --rounds {plateau_start} would end there." if plateau_start else f"{sentence}."
 
 
 class ProgressBar(Observer):
-    """A bar that disappears at the end; nothing unless standard error is a terminal and ``wanted()``."""
+    """A progress bar that disappears at the end. It appears only in a terminal, and only if ``is_wanted()``."""
 
     def __init__(
-        self, rounds: int, wanted: Callable[[], bool], may_stop: bool = False, personalises: bool = False
+        self, rounds: int, is_wanted: Callable[[], bool], may_stop: bool = False, personalises: bool = False
     ) -> None:
-        """With ``may_stop`` the run has a goal, and ``rounds`` are only its limit."""
+        """Prepare the bar. With ``may_stop`` the run has a stopping criterion, and ``rounds`` is only its limit."""
         self._rounds = 0 if may_stop else rounds
         self._time_left = TimeLeft(rounds, may_stop, personalises)
-        self._wanted = wanted
+        self._wanted = is_wanted
         self._began = monotonic()
         self._done = 0
         self._bar: Any = None
@@ -129,7 +140,7 @@ class ProgressBar(Observer):
             self._bar.update(self._task, completed=self._done, description=description)
 
     def on_last_steps(self, progress: LastSteps) -> None:
-        """Show how far personalising is."""
+        """Show the progress of personalising."""
         self._time_left.last_step_seconds = progress.seconds_left
         self._show_if_due()
         if self._bar and 0 < progress.done < progress.total:
@@ -137,7 +148,7 @@ class ProgressBar(Observer):
 
     def _show_if_due(self) -> None:
         if self._bar is None and monotonic() - self._began >= LONG and self._wanted() and sys.stderr.isatty():
-            # Not at the top: a batch job never needs it, and every rank would load it.
+            # The import is deferred because a batch job never needs rich, and every rank would load it.
             from rich.console import Console
             from rich.progress import BarColumn, MofNCompleteColumn, TextColumn
             from rich.progress import Progress as Bar

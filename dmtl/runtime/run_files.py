@@ -1,4 +1,7 @@
-"""The run folder as one process of a run sees it: the checks, the claim, resuming, events and checkpoints."""
+"""One process's access to the run folder: checking and claiming it, resuming, and writing events and checkpoints.
+
+A *start* is one launch of a job in the folder, so a run that has been resumed has several. Starts are numbered.
+"""
 
 from __future__ import annotations
 
@@ -49,35 +52,37 @@ class RunFiles(Observer):
     """Writes the files of a run. All processes call ``check``, ``claim`` and ``open`` together, in this order."""
 
     def __init__(self, plan: Plan, resume: Path | None = None, is_fit: bool = False, is_forced: bool = False) -> None:
-        """``resume`` is the folder of the run that goes on; None: a new run. A run with folds always ``is_fit``.
+        """Prepare the files of a new run, or of the run in the folder ``resume``.
 
-        It ``is_forced`` if the command that resumes it has ``--force``. A stored one is no consent to lose states.
+        With ``is_fit`` the record of a fit is written too, as it always is for a run with validation folds.
+        ``is_forced`` says whether the command that resumes the run has ``--force``. A stored ``force`` setting does not
+        count as consent to lose states.
         """
         self._is_forced = is_forced
         resumes_fit = bool(resume and plan.config.name == "fit" and plan.pool.schema)  # ``dmtl fit`` gives this name.
         self._is_fit = is_fit or resumes_fit or bool(plan.config.algorithm.get("validation_folds"))
         self.fit: Described | None = None
-        """the models and the record of a finished fit"""
+        """The models and the record of a finished fit."""
         self.folder = run_folder(plan.config)
         self.resume = resume
         self._plan = plan
         self._number = 0
-        """of this start"""
+        """The number of this start."""
         self._first_start = 0
-        """number of the first start of a run that resumes; 0 if it has no files"""
+        """The number of the first start of a resumed run, or 0 if it has no files."""
         self._stamp = Stamp()
         self._resumed: int | None = None
-        """the round from which this process resumes"""
+        """The round from which this process resumes, or None for a new run."""
         self.uneven = False
-        """whether the ranks go on from states of different rounds"""
+        """Whether the ranks resume from states of different rounds."""
         self.unwritten = False
-        """whether this process has failed to write its files"""
+        """Whether this process has failed to write its files."""
         self._run = 0
-        """number of the run's first start; 0 before the claim"""
+        """The number of the run's first start, or 0 until the folder is claimed."""
         self._recorders: dict[int, Recorder] = {}
 
     def check(self, backend: Backend, run: Run, last: int) -> bool:
-        """Find the round to begin with, and return whether any is left.
+        """Check the saved files, choose the round from which to resume, and return whether anything is left to run.
 
         ``last`` is the largest result of ``find_last_start`` among the processes.
         """
@@ -85,24 +90,24 @@ class RunFiles(Observer):
         if self.resume is None:
             return True
         self._saved = Saved(self.resume)
-        own = [
+        local_rounds = [
             sorted(set.intersection(*(set(self._saved.rounds(rank)) for rank in ranks)), reverse=True)
             for ranks in backend.ranks
         ]
         files = choose_files(self.folder)
-        run_id = int(f"1{files.run_id}", 16) if files.number else 0  # The leading digit keeps an empty name apart.
-        reports = backend.gather([int(files.has_lost_rank), files.number, run_id, *own[0]])
-        # A host without files takes the number of the others, or its files would hide theirs in a common folder.
+        run_id = int(f"1{files.run_id}", 16) if files.number else 0  # The leading 1 keeps an empty ID distinct.
+        reports = backend.gather([int(files.has_lost_rank), files.number, run_id, *local_rounds[0]])
+        # A host without files adopts the others' start number, or its files would hide theirs in a common folder.
         self._first_start = files.number or max(number for _, number, *_ in reports)
         run_ids = {run_id for _, _, run_id, *_ in reports} - {0}
         self._stamp = Stamp(f"{max(run_ids, default=1):x}"[1:])
-        rounds = [known for _, _, _, *known in reports] if len(own) == 1 else own
-        since = self._since(rounds, backend) if any(lost for lost, *_ in reports) else 0
-        self._check_hosts(rounds, since, backend)  # Hosts in another order may also have other data.
+        rounds = [saved_rounds for _, _, _, *saved_rounds in reports] if len(local_rounds) == 1 else local_rounds
+        min_round = self._since(rounds, backend) if any(has_lost_rank for has_lost_rank, *_ in reports) else 0
+        self._check_hosts(rounds, min_round, backend)  # Hosts in another order may also have other data.
 
         def check_files() -> None:
-            own_events = self.folder / f"{host()}.{self._first_start}.jsonl"
-            if len(run_ids) > 1 or own_events in files.other_events:
+            own_events_path = self.folder / f"{host()}.{self._first_start}.jsonl"
+            if len(run_ids) > 1 or own_events_path in files.other_events:
                 raise ResultsError(
                     f"--resume {self.folder}: the hosts have files of different runs in this folder. Move those of the "
                     f"other run away; 'dmtl report' shows what each folder holds."
@@ -112,98 +117,124 @@ class RunFiles(Observer):
         backend.together(check_files)
         for warning in files.describe_other_runs():
             run.tell(warning, warning=True)
-        return self._goes_on(rounds, own[0], since, backend, run)
+        return self._goes_on(rounds, local_rounds[0], min_round, backend, run)
 
-    def _check_hosts(self, rounds: list[list[int]], since: int, backend: Backend) -> None:
-        """Raise ResultsError if ranks lack the round to resume from because their files are elsewhere; collective."""
+    def _check_hosts(self, rounds: list[list[int]], min_round: int, backend: Backend) -> None:
+        """Raise ResultsError if ranks lack the round to resume from because their files are on another host.
+
+        The call is collective.
+        """
         plan = self._plan
-        common = resume_round(rounds, since)
-        lagging = {
+        common_round = resume_round(rounds, min_round)
+        lagging_ranks = {
             rank: int(plan.process[rank])
             for rank, index in self._index_rounds(backend).items()
-            if common not in rounds[index] and rank not in plan.conditions.later
+            if common_round not in rounds[index] and rank not in plan.conditions.later
         }
-        if lagging:
+        if lagging_ranks:
             from dmtl.runtime._misplaced_states import check_hosts  # Most runs need not load it.
 
-            check_hosts(self.folder, backend, lagging, has_saved=common > 0, is_forced=self._is_forced)
+            check_hosts(self.folder, backend, lagging_ranks, has_saved=common_round > 0, is_forced=self._is_forced)
 
     def _index_rounds(self, backend: Backend) -> dict[int, int]:
-        """Return the index of each rank's saved rounds. In a job these are gathered for whole processes."""
+        """Return for each rank its index in the lists of saved rounds.
+
+        A job of several processes has one list for each.
+        """
         plan = self._plan
         if len(backend.ranks) > 1:
             return {rank: rank for rank in range(plan.topology.size)}
         return {rank: index for rank, index in enumerate(plan.process.tolist()) if rank not in plan.conditions.later}
 
     def _since(self, rounds: list[list[int]], backend: Backend) -> int:
-        """Return the first round to resume from, in a run that has lost a rank.
+        """Return the earliest round from which a run that has lost a rank should resume, or 0 for any round.
 
-        The last checkpoint of all ranks gives the models of an undisturbed run. But it is of no use where the survivors
-        have come far since, and can take the others back.
+        The last checkpoint that all ranks share gives the models of an undisturbed run. It is ruled out if the
+        survivors have advanced far beyond it, and the method lets the other ranks rejoin them.
         """
         plan = self._plan
-        shared = resume_round(rounds)
-        later = shared + plan.config.checkpoint_every + plan.topology.size
+        common_round = resume_round(rounds)
+        min_round = common_round + plan.config.checkpoint_every + plan.topology.size
         node = backend.nodes[0] if backend.nodes else plan.node(0)
         return (
-            later if 0 < resume_round(rounds, later) < plan.config.rounds and not handling(plan, node).obstacle else 0
+            min_round
+            if 0 < resume_round(rounds, min_round) < plan.config.rounds and not handling(plan, node).obstacle
+            else 0
         )
 
     def find_last_start(self) -> int:
         """Return the number of the last start in the folder.
 
-        Raises ResultsError for a folder with other results, or with a run that has to be resumed otherwise.
+        Raises ResultsError for a folder with other results, or with a run that has to be resumed in another way.
         """
-        last = last_start(self.folder)  # A run that begins after this line is found below or by its claim.
-        numbered = last_run(self.folder) if self.folder.is_dir() else 0  # A copy may lack the hidden files of starts.
+        last_start_number = last_start(self.folder)  # A run that begins after this line is found below or by its claim.
+        # A copy may lack the hidden files of starts.
+        last_run_number = last_run(self.folder) if self.folder.is_dir() else 0
         if self.resume is None:
             check_free(self._plan.config)
         else:
             check_same(self.resume, self._plan)
-            last = last or choose_files(self.folder).latest_stamp.number
-        return max(last, numbered)
+            last_start_number = last_start_number or choose_files(self.folder).latest_stamp.number
+        return max(last_start_number, last_run_number)
 
-    def _goes_on(self, rounds: list[list[int]], own: list[int], since: int, backend: Backend, run: Run) -> bool:
-        """Choose the round to resume from; a crash may have left ranks with different saved ``rounds``."""
+    def _goes_on(
+        self, rounds: list[list[int]], local_rounds: list[int], min_round: int, backend: Backend, run: Run
+    ) -> bool:
+        """Choose and announce the round to resume from, and return whether anything is left to run.
+
+        ``rounds`` holds the saved rounds of each rank or process, which may differ after a crash.
+        """
         config = self._plan.config
         if config.asynchronous:  # Each rank resumes from its own round.
-            first = min(max(saved, default=0) for saved in rounds)
-            late = {}
-            self._resumed = max(own, default=0)
+            first_round = min(max(saved_rounds, default=0) for saved_rounds in rounds)
+            own_start_rounds = {}
+            self._resumed = max(local_rounds, default=0)
         else:
-            first = self._resumed = resume_round(rounds, since)
-            by_index = ranks_behind(rounds, since)
-            late = {rank: by_index[index] for rank, index in self._index_rounds(backend).items() if index in by_index}
-        self.uneven = bool(late)
-        behind = [rank for rank, round in late.items() if round < first]
-        if first >= config.rounds and self._is_finished(behind, backend):
-            deaths = f"; {name_ranks(behind)} died on the way, start a new run to have all" if behind else ""
-            run.tell(f"{self.folder} is finished already: all {config.rounds} rounds are done{deaths}")
+            first_round = self._resumed = resume_round(rounds, min_round)
+            rounds_by_index = ranks_behind(rounds, min_round)
+            own_start_rounds = {
+                rank: rounds_by_index[index]
+                for rank, index in self._index_rounds(backend).items()
+                if index in rounds_by_index
+            }
+        self.uneven = bool(own_start_rounds)
+        lagging_ranks = [rank for rank, round in own_start_rounds.items() if round < first_round]
+        if first_round >= config.rounds and self._is_finished(lagging_ranks, backend):
+            death_note = (
+                f"; {name_ranks(lagging_ranks)} died on the way, start a new run to have all" if lagging_ranks else ""
+            )
+            run.tell(f"{self.folder} is finished already: all {config.rounds} rounds are done{death_note}")
             return False
-        run.tell(f"{self.folder} goes on from round {first}")
-        if corrected := describe_stopped_fit(saved_settings(self.folder)) or describe_stopped_personalising(self._plan):
-            run.tell(corrected, warning=True, urgent=backend.first)
-        for corrected in filter(None, (describe_stopped_screen(self._plan), describe_stopped_wrapper(self._plan))):
-            run.tell(corrected)
-        if late:
-            starts = list_some([f"rank {rank} from its own round {round}" for rank, round in late.items()], 8)
-            run.tell(f"no {'recent round' if since else 'round'} was saved by all ranks: {starts}", warning=True)
+        run.tell(f"{self.folder} goes on from round {first_round}")
+        if note := describe_stopped_fit(saved_settings(self.folder)) or describe_stopped_personalising(self._plan):
+            run.tell(note, warning=True, urgent=backend.first)
+        for note in filter(None, (describe_stopped_screen(self._plan), describe_stopped_wrapper(self._plan))):
+            run.tell(note)
+        if own_start_rounds:
+            start_list = list_some(
+                [f"rank {rank} from its own round {round}" for rank, round in own_start_rounds.items()], 8
+            )
+            run.tell(
+                f"no {'recent round' if min_round else 'round'} was saved by all ranks: {start_list}", warning=True
+            )
         return True
 
-    def _is_finished(self, behind: list[int], backend: Backend) -> bool:
-        """Return whether all ranks have written their models, in a run whose rounds are done; collective.
+    def _is_finished(self, lagging_ranks: list[int], backend: Backend) -> bool:
+        """Return whether all ranks have written their models, in a run whose rounds are done. The call is collective.
 
-        Raises ResultsError if honest ranks are ``behind``: their neighbours have no rounds left to take them back.
+        Raises ResultsError if any of the ``lagging_ranks`` is honest, because no rounds are left in which it could
+        rejoin.
         """
         plan = self._plan
 
         def has_models() -> bool:
-            if missing := [rank for rank in behind if rank not in plan.byzantine]:
+            if missing_ranks := [rank for rank in lagging_ranks if rank not in plan.byzantine]:
                 raise ResultsError(
                     f"--resume {self.folder}: the other ranks have done all {plan.config.rounds} rounds, and "
-                    f"{self._name(missing)} ended on the way without a model. Give more --rounds, or start a new run."
+                    f"{self._name(missing_ranks)} ended on the way without a model. Give more --rounds, or start a "
+                    f"new run."
                 )
-            return bool(behind) or has_ended(self.folder, [rank for ranks in backend.ranks for rank in ranks])
+            return bool(lagging_ranks) or has_ended(self.folder, [rank for ranks in backend.ranks for rank in ranks])
 
         return all(backend.gather_results(lambda: int(has_models()))[1])
 
@@ -211,16 +242,16 @@ class RunFiles(Observer):
         return name_sites(ranks, {rank: Site(rank, self._plan.label(rank)) for rank in ranks})
 
     def load(self, nodes: Sequence[Node]) -> list[NodeState]:
-        """Return the states to resume from; empty before round 0.
+        """Return the states to resume from, or an empty list if the run begins at round 0.
 
         Raises ResultsError if they are of different rounds, and the method would end at wrong models.
         """
         plan = self._plan
         if not self._resumed:
             return []
-        # With Byzantine ranks the run has warned of a broken sum already.
-        accepted = self._is_forced or (plan.byzantine and plan.algorithm.broken_sum())
-        if self.uneven and not accepted and (obstacle := handling(plan, nodes[0]).obstacle):
+        # With Byzantine ranks, the user has already been warned that the sum which the method conserves is broken.
+        is_risk_accepted = self._is_forced or (plan.byzantine and plan.algorithm.broken_sum())
+        if self.uneven and not is_risk_accepted and (obstacle := handling(plan, nodes[0]).obstacle):
             raise ResultsError(
                 f"--resume {self.folder}: no round was saved by all ranks, and {obstacle}. "
                 f"Start a new run with --checkpoint-every, or go on at the risk of wrong models: --force."
@@ -228,58 +259,65 @@ class RunFiles(Observer):
         return [self._saved.load(node, self._resumed, plan, newest=self.uneven) for node in nodes]
 
     def claim(self, backend: Backend) -> None:
-        """Take the folder; a full disk or missing write access shows only now, and perhaps on one machine only."""
+        """Claim the folder for this job. A full disk or missing write access shows only now, perhaps on one machine."""
         if self._run:
             return
-        mine, ours = backend.gather_results(lambda: claim(self.folder, self._number))
-        name = f"{min(ours) % 16**10:010x}"
-        self._stamp = Stamp(self._stamp.run if self.resume else name, self._number, name)
+        token, job_tokens = backend.gather_results(lambda: claim(self.folder, self._number))
+        start_id = f"{min(job_tokens) % 16**10:010x}"
+        self._stamp = Stamp(self._stamp.run if self.resume else start_id, self._number, start_id)
 
         def prepare_folder() -> int:
-            run = self._first_start or self._number
-            # One process does it for all that share the folder.
-            if check_claim(self.folder, self._number, ours) == mine:
-                prepare(self._plan, run if self.resume is None else 0, self._plan.answers() if backend.admits else b"")
-            return run
+            run_number = self._first_start or self._number
+            # One process prepares the folder for all processes that share it.
+            if check_claim(self.folder, self._number, job_tokens) == token:
+                prepare(
+                    self._plan,
+                    run_number if self.resume is None else 0,
+                    self._plan.answers() if backend.admits else b"",
+                )
+            return run_number
 
         self._run = backend.together(prepare_folder)
 
     def open(self, backend: Backend, stack: ExitStack) -> None:
-        """Write the first event of each node; an error that closes the ``stack`` becomes their last one."""
-        # States and models hold statistics of the other sites, which these keep from everybody else.
+        """Open the files and write the first event of each node.
+
+        If an error closes the ``stack``, it is written as the last event of each node.
+        """
+        # States and models hold statistics of the other sites, which those sites do not disclose to anybody else.
         mode = PRIVATE if self._plan.pool.min_count > 1 else 0o666
         files = self._files = HostFiles(self.folder, self._run, mode, self._stamp)
         stack.callback(files.close)
         self._checkpoints = Checkpointer(files, backend.reached_by_all, self._plan.run_identity)
-        made = backend.together(lambda: begin_all(files, self._plan, backend.nodes, self._number, self._resumed))
+        recorders = backend.together(lambda: begin_all(files, self._plan, backend.nodes, self._number, self._resumed))
         self._nodes = backend.nodes
-        self._recorders = {node.view.rank: recorder for node, recorder in zip(backend.nodes, made, strict=True)}
+        self._recorders = {node.view.rank: recorder for node, recorder in zip(backend.nodes, recorders, strict=True)}
         for rank in self._recorders if self._resumed is not None else ():
             (self.folder / unwritten_marker(rank)).unlink(missing_ok=True)
 
         def close_files(kind: object, error: BaseException | None, _: object) -> None:
             self.unwritten = isinstance(error, ResultsError) and isinstance(error.__cause__, OSError)
             if not self.unwritten:
-                for recorder in made:
+                for recorder in recorders:
                     recorder.__exit__(kind, error, None)
                 return
             for rank, recorder in self._recorders.items():
                 is_first(self.folder, unwritten_marker(rank))
                 with suppress(ResultsError):
                     recorder.__exit__(kind, error, None)
-            if len(made) < self._plan.topology.size:
+            if len(recorders) < self._plan.topology.size:
                 raise ResultsError(f"{self._name([*self._recorders])}: {error}") from error
 
         stack.push(close_files)
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
-        """Write a line for each node."""
+        """Write the evaluation into the log of each node."""
         recorders = [self._recorders[node.view.rank] for node in evaluation.nodes]
-        more = [{"clock": clock} for clock in evaluation.clocks] or [{}] * len(recorders)
-        record_all(recorders, evaluation.round, evaluation.numbers, evaluation.of_all(observe), more)
+        extra_fields = [{"clock": clock} for clock in evaluation.clocks] or [{}] * len(recorders)
+        record_all(recorders, evaluation.round, evaluation.numbers, evaluation.of_all(observe), extra_fields)
 
     def note(self, event: str, about: Collection[int] | None, **values: Any) -> None:
-        """Write another event; see ``Run.note``."""
+        """Write an event other than an evaluation; see ``Run.note``."""
         for recorder in self._recorders.values():
             if about is None:
                 recorder.note(event, **values)
@@ -287,19 +325,19 @@ class RunFiles(Observer):
                 recorder.note(event, neighbour=rank, **values)
 
     def lose(self) -> None:
-        """Leave word for a resumed run that ranks may have gone on without another one."""
+        """Create the marker file that shows a resumed run that ranks may have continued without a lost rank."""
         is_first(self.folder, loss_marker(self._run))
 
     def is_first(self, topic: str) -> bool:
-        """Return whether this process is the first of this start to speak of a topic."""
+        """Create the marker file of a topic, and return whether this process is the first of this start to do so."""
         return is_first(self.folder, f".{topic}.{self._number}")
 
     def save(self, states: States, twin: Iterable[tuple[str, bytes]] = ()) -> None:
-        """Write a checkpoint of all nodes, with the files of their silent ``twin``."""
+        """Write a checkpoint of all nodes, with the files of their silent ``twin`` as pairs of name and content."""
         self._checkpoints.save(*states, beside=twin)
 
     def add_final(self, members: Iterable[tuple[str, bytes]]) -> None:
-        """Write files beside the final states."""
+        """Write further files, given as pairs of name and content, beside the final states."""
         with writing(self.folder):
             self._files.add_all(members)
 
@@ -320,12 +358,12 @@ class RunFiles(Observer):
 
 
 class RunningFiles(RunFiles):
-    """The files of a rank that takes part in a run which others have begun, from round ``begin`` on."""
+    """The files of a rank that joins a running job in round ``first_round``."""
 
-    def __init__(self, plan: Plan, begin: int) -> None:
+    def __init__(self, plan: Plan, first_round: int) -> None:
         super().__init__(plan)
         self._number = last_start(self.folder)
-        self._resumed = begin
+        self._resumed = first_round
         files = choose_files(self.folder)
         self._run = files.number or self._number
         self._stamp = files.latest_stamp
@@ -336,5 +374,5 @@ class RunningFiles(RunFiles):
         return self._number
 
     def check(self, backend: Backend, run: Run, last: int) -> bool:
-        """Check nothing: the neighbours have compared the run with theirs."""
+        """Return True without any check, because the neighbours have compared this run with theirs."""
         return True

@@ -1,15 +1,16 @@
-"""The one driver of every run: on any backend, from any entry point.
+"""The driver of every run, on any backend and from any entry point.
 
 Theory of operation
 -------------------
-``open`` refuses what the backend lacks, checks and claims the run folder if there is one, and evaluates the start.
-``advance`` plays rounds from one checkpoint to the next. ``finish`` saves a run that a signal has stopped, or writes
-the final states, and returns the ``Outcome``. ``run`` does all three; a loop of the user's own calls them itself.
+``open`` refuses settings that the backend does not support, checks and claims the run folder if there is one, and
+evaluates the initial models. ``advance`` runs rounds from one checkpoint to the next. ``finish`` saves a run that a
+signal has stopped, or writes the final states, and returns the ``Outcome``. ``run`` does all three; a user's own
+training loop calls them itself.
 
-The backend plays the rounds and calls back for each evaluation, so nothing here costs time in a round. Every
-evaluation is checked for divergence, whoever observes it.
+The backend runs the rounds and calls back for each evaluation, so nothing here costs time in a round. Every
+evaluation is checked for divergence, whether or not it has observers.
 
-The runner prints nothing. Sentences for the user go to the observers, and warnings into the outcome as well. It handles
+The runner prints nothing. Messages for the user go to the observers, and warnings into the outcome as well. It handles
 signals only if it is asked to, which the command line does.
 """
 
@@ -49,7 +50,7 @@ __all__ = ["Runner", "describe_target"]
 
 
 def describe_target(plan: Plan) -> str:
-    """Return how the target of a table was read, which is the last note on it, and the loss; empty for other data."""
+    """Return a note on how a table's target was read and which loss is used, or an empty string for other data."""
     loss = (plan.config.task or {}).get("name", "")
     return f"{plan.pool.notes[-1]}; the loss is {loss}" if plan.pool.notes else ""
 
@@ -71,12 +72,12 @@ class Runner:
         ways: Sequence[Way] = (),
         measures_attack: bool = False,
     ) -> None:
-        """Without a ``backend`` all ranks are in this process, and without ``files`` nothing is written.
+        """Prepare a run. Without a ``backend`` all ranks are in this process, and without ``files`` nothing is written.
 
-        The run goes on from ``states``, if there are any. With ``history`` the outcome has all evaluations, with
-        ``signals`` a signal stops the run at a checkpoint, and with ``progress`` a terminal shows a bar. ``ways`` are
-        the limits of the entry point. ``run`` measures the influence of an attack if it has ``files`` or is asked to
-        by ``measures_attack``, which doubles its work.
+        The run continues from ``states``, if there are any. With ``history`` the outcome has all evaluations, with
+        ``signals`` a signal stops the run at a checkpoint, and with ``progress`` a terminal shows a bar. ``ways`` lists
+        the features that the entry point does not support. ``run`` measures the influence of an attack if it has
+        ``files`` or if ``measures_attack`` is true, which doubles its work.
         """
         self.plan = plan
         if backend is None:
@@ -100,12 +101,12 @@ class Runner:
         self._connected = False
         self._growth: dict[int, Growth] = {}
         self._last_evaluation: Evaluation | None = None
-        """kept only for methods whose models rarely change"""
+        """The previous evaluation, which is kept only for methods whose models rarely change."""
         self._edge_events: list[dict[str, Any]] = []
-        """the losses and returns of neighbours"""
+        """The events in which a neighbour was lost or has returned."""
         self._first_losses: dict[int, float] = {}
         self._earlier_losses: dict[int, float] = {}
-        """rank -> its loss before the last third of the run"""
+        """The loss of each honest rank before the last third of the run."""
         self._earlier_round = 0
         self._last_losses: dict[int, float] = {}
 
@@ -125,18 +126,21 @@ class Runner:
         return self.files is not None
 
     def run(self, judge: bool = True) -> Outcome:
-        """Run to the end, or to where a signal stops the run; without ``judge`` nothing is said of what it has reached.
+        """Run to the end, or until a signal stops the run, and return the outcome.
+
+        With ``judge`` the runner also assesses the final losses, and reports whether they have risen or are still
+        falling.
 
         Raises CompatibilityError for a setting that the backend lacks, ResultsError for a folder that cannot be used,
         and DivergedError if a model or its loss grows without bound.
         """
 
-        def work() -> Outcome:
+        def run_process() -> Outcome:
             is_simulated = ONE_PROCESS in self.backend.ways(self.plan)
             key, warning = choose_noise_key(self.plan, is_simulated, bool(self.files and self.files.resume))
             with self, draw_noise_from(key):
                 self._begin(self._measures_attack and self.backend.plays_twin and needs_twin(self.plan))
-                if warning:  # Real sites have secrets of their own, so each speaks for itself.
+                if warning:  # Each real site has its own secret, so each shows its own warning.
                     self.tell(warning, warning=True, urgent=self.backend.first or not is_simulated)
                 with self._time_last_steps():
                     self.advance(self.plan.config.rounds)
@@ -144,11 +148,11 @@ class Runner:
 
         if not self._check():
             return Outcome((), {}, tuple(self.warnings), "rounds", self.plan.config.rounds)
-        outcome = self.backend.launch(self, work)
+        outcome = self.backend.launch(self, run_process)
         return self._report_ending(outcome) if judge else outcome
 
     def _time_last_steps(self) -> AbstractContextManager[None]:
-        """Return a block in which the observers hear of the progress of personalising, if anybody is shown it."""
+        """Return a context manager that reports the progress of personalising, if this process shows progress."""
         if not (self.plan.config.personalise and self._shows_progress()):
             return nullcontext()
         from dmtl.runtime._last_step_clock import LastStepClock  # Other runs need not load the last step.
@@ -158,7 +162,7 @@ class Runner:
         return clock.watch()
 
     def open(self) -> None:
-        """Do all that comes before the first round, for a caller that then calls ``advance``."""
+        """Check the run and prepare its first round, for a caller that then calls ``advance``."""
         self._check()
         self._begin()
 
@@ -168,36 +172,36 @@ class Runner:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: Any) -> None:
         try:
             self._stack.__exit__(kind, error, trace)
-        finally:  # The files are told first, because nothing may run in this process afterwards.
+        finally:  # The files are closed first, because the backend may end this process.
             if error is not None and self._connected:
-                self._report(finished=False)
+                self._report(is_finished=False)
                 self.backend.fail(error)
 
     def _check(self) -> bool:
-        """Check backend and folder, and return whether there is anything to run."""
-        ways = [*self._ways, *self.backend.ways(self.plan)]
+        """Check the backend's features and the run folder, and return whether there is anything to run."""
+        restrictions = [*self._ways, *self.backend.ways(self.plan)]
         if self.files is None:
-            ways.append(NO_FOLDER)
-        resumes = bool(self.states or (self.files and self.files.resume))
+            restrictions.append(NO_FOLDER)
+        is_resuming = bool(self.states or (self.files and self.files.resume))
 
-        def check_here() -> int:
-            check(self.plan, ways, resumes)
+        def check_locally() -> int:
+            check(self.plan, restrictions, is_resuming)
             self.backend.open(self.plan)
             return self.files.find_last_start() if self.files else 0
 
-        _, last_starts = self.backend.gather_results(check_here)
+        _, last_starts = self.backend.gather_results(check_locally)
         return self.files is None or self.files.check(self.backend, self, max(last_starts))
 
     def _begin(self, with_twin: bool = False) -> None:
-        """Load or make the states, open the files, connect to the other processes, and evaluate the start."""
+        """Load or make the states, open the files, connect to the other processes, and evaluate the initial models."""
         files = self.files
-        given = self.states
-        if files and files.resume and not given:
-            given = self.backend.together(lambda: files.load(self.nodes))
+        resumed_states = self.states
+        if files and files.resume and not resumed_states:
+            resumed_states = self.backend.together(lambda: files.load(self.nodes))
         self._nodes = {node.view.rank: node for node in self.nodes}
         if files and files.resume:
-            saved = {state.view.rank: state.model for state in given}
-            self.nodes[0].algorithm._resume(saved, self.backend.gather_hashes)
+            saved_models = {state.view.rank: state.model for state in resumed_states}
+            self.nodes[0].algorithm._resume(saved_models, self.backend.gather_hashes)
         if files:
             self._open(files)
         for observer in self._observers:
@@ -205,33 +209,34 @@ class Runner:
         self._tell_notes()
         for observer in self._observers:
             self._stack.callback(observer.close)
-        if with_twin and (not given or (files and files.resume)):
-            self._twin = SilentTwin(self, self.backend, round_of(given) if given else 0)
+        if with_twin and (not resumed_states or (files and files.resume)):
+            self._twin = SilentTwin(self, self.backend, round_of(resumed_states) if resumed_states else 0)
             self._stack.callback(self._twin.leave)
         self._connected = True
-        self._screen_watch = ScreenWatch(self.plan, self.nodes, round_of(given) if given else 0)
+        self._screen_watch = ScreenWatch(self.plan, self.nodes, round_of(resumed_states) if resumed_states else 0)
         self._deaths = Deaths(self.plan, self.backend, files)
-        self.states = self._deaths.prepare(given or start_nodes(self.nodes))
+        self.states = self._deaths.prepare(resumed_states or start_nodes(self.nodes))
         self.backend.connect(self, self.states, self._stack)
         if self._twin:
             self._twin.connect()
         if self._signals and self.backend.handles_signals:
             self._stack.enter_context(self.backend.signals)
-        if not given:
+        if not resumed_states:
             self.evaluate(self.states)
         elif not files:
             self._remember(Evaluation(self.nodes, self.states))
 
     def _tell_notes(self) -> None:
-        """Tell the user what the plan has noted about the data and the settings."""
-        if self.backend.first and (corrected := correction(self.plan, self.nodes[0])):
-            self.tell(corrected, warning=True, urgent=True)
-        of_graph_file = getattr(self.plan.topology.given, "graph", {}).get("as_read")
-        for note in filter(None, [of_graph_file, *self.plan.pool.notes[:-1], describe_target(self.plan)]):
+        """Pass the plan's notes and warnings about the data and the settings to the observers."""
+        if self.backend.first and (correction_warning := correction(self.plan, self.nodes[0])):
+            self.tell(correction_warning, warning=True, urgent=True)
+        graph_file_note = getattr(self.plan.topology.given, "graph", {}).get("as_read")
+        for note in filter(None, [graph_file_note, *self.plan.pool.notes[:-1], describe_target(self.plan)]):
             self.tell(note)
         for warning in (*self.plan.warnings, *self.plan.data_warnings()):
             self.tell(warning, warning=True)
-        # Private notes are for the sites of this process. If the output leaves the machine, it says where they are.
+        # Private notes are for the sites of this process. If the output leaves the machine, the notes go into a private
+        # log, and only its path is shown.
         ranks = [node.view.rank for node in self.nodes]
         notes = self.plan.private_notes(ranks)
         if self.backend.private_output:
@@ -247,28 +252,28 @@ class Runner:
         files.open(self.backend, self._stack)
         self._observers.insert(0, files)
 
-    def add_files(self, files: RunFiles, starts: States) -> None:
-        """Write files from now on, in a run that began at ``starts`` without any."""
+    def add_files(self, files: RunFiles, initial_states: States) -> None:
+        """Start to write files in a run that began at ``initial_states`` without any."""
         self.files = files
         _, last_starts = self.backend.gather_results(files.find_last_start)
         files.check(self.backend, self, max(last_starts))
         self._open(files)
-        files.on_evaluation(Evaluation(self.nodes, starts))
+        files.on_evaluation(Evaluation(self.nodes, initial_states))
 
-    def advance(self, until: int) -> None:
-        """Play rounds until that many are done, the method terminates, or the run is stopped."""
-        every = self.plan.config.checkpoint_every
-        while self.round < until and not (self.backend.signal or self._deaths.stops):
-            end = next_checkpoint(self.round, every, until)
-            self.backend.signals.set_stop(end)
+    def advance(self, end_round: int) -> None:
+        """Run rounds until ``end_round`` are done in total, the method terminates, or the run is stopped."""
+        checkpoint_interval = self.plan.config.checkpoint_every
+        while self.round < end_round and not (self.backend.signal or self._deaths.stops):
+            next_stop = next_checkpoint(self.round, checkpoint_interval, end_round)
+            self.backend.signals.set_stop(next_stop)
             self.states = self._deaths.sound(self.backend.play(self.states))
-            if every and self.round % every == 0:
+            if checkpoint_interval and self.round % checkpoint_interval == 0:
                 self.save(self.states)
-            if self.round < end or have_terminated(self.nodes, self.states):
+            if self.round < next_stop or have_terminated(self.nodes, self.states):
                 break
 
     def finish(self) -> Outcome:
-        """Write the last files, take leave of the other processes, and return the outcome."""
+        """Write the last files, disconnect from the other processes, and return the outcome."""
         if self._find_reason() == "signal" and not self._deaths.stops:
             self.states = self._deaths.sound(self.backend.stop_together(self.states))
         reason = self._find_reason()
@@ -279,11 +284,11 @@ class Runner:
             if self.files:
                 self.files.add_final(self._twin.pack(self.round, is_final=True))
             influences = self._twin.finish(self.states)
-        if neglect := self._screen_watch.describe_neglect(self.round):
-            self.tell(neglect, warning=True)
+        if screen_warning := self._screen_watch.describe_neglect(self.round):
+            self.tell(screen_warning, warning=True)
             self.note(Kind.UNASKED.value)
-        if events := self.backend.timeline():
-            self.note("timeline", **events)
+        if timeline := self.backend.timeline():
+            self.note("timeline", **timeline)
         if is_finished:
             if self._finish_models() or self._deaths.stops:
                 self._evaluate(self.states, is_last=True)
@@ -297,11 +302,19 @@ class Runner:
             self._twin.leave()
         self._report(is_finished)
         self.backend.leave(self.states)
-        missed = ending if self.plan.config.stop and reason != "goal" else ""
+        unconverged_note = ending if self.plan.config.stop and reason != "goal" else ""
         history = self._history.arrays() if self._history else {}
         folder = self.files.folder if self.files else None
         outcome = Outcome(
-            self.states, history, tuple(self.warnings), reason, self.round, ending, missed, self.backend.signal, folder
+            self.states,
+            history,
+            tuple(self.warnings),
+            reason,
+            self.round,
+            ending,
+            unconverged_note,
+            self.backend.signal,
+            folder,
         )
         return outcome._replace(cut_off=self._is_cut_off(), influences=influences)
 
@@ -318,16 +331,16 @@ class Runner:
         self.states = [state._replace(model=model) for state, model in pairs]
         return True
 
-    def _report(self, finished: bool) -> None:
-        """Tell the backend what has become of this process; ``finished``: it has written its models."""
+    def _report(self, is_finished: bool) -> None:
+        """Pass this process's final status to the backend. ``is_finished`` means that it has written its models."""
         view = self.nodes[0].view
         neighbours = sorted({*view.sources, *view.targets})
-        gaps = find_gaps(self._edge_events, self.round if finished else inf)
-        unwritten = bool(self.files and self.files.unwritten)
-        self.backend.report(Site(view.rank, "", neighbours, gaps, finished, unwritten))
+        gaps = find_gaps(self._edge_events, self.round if is_finished else inf)
+        has_write_failed = bool(self.files and self.files.unwritten)
+        self.backend.report(Site(view.rank, "", neighbours, gaps, is_finished, has_write_failed))
 
     def _is_cut_off(self) -> bool:
-        """Return whether an edge between honest ranks has fallen silent and was not made again."""
+        """Return whether an edge between honest ranks has fallen silent and has not been reconnected."""
         byzantine = self.plan.byzantine
         if all(node.view.rank in byzantine for node in self.nodes):
             return False
@@ -353,36 +366,41 @@ class Runner:
         return "time" if self.plan.config.seconds else "rounds"
 
     def _stop(self, signal: str) -> None:
-        """Save the states, or the work since the last checkpoint would be lost."""
-        resumable = VIRTUAL_CLOCK not in self.backend.ways(self.plan)
-        if resumable:
+        """Save the states of a stopped run if it can be resumed, log the stop, and say how to resume."""
+        is_resumable = VIRTUAL_CLOCK not in self.backend.ways(self.plan)
+        if is_resumable:
             self.save(self.states)
         if self.files:
             self.files.stop(self.states, signal)
-            if resumable and self.backend.first and self.backend.says_stop:
+            if is_resumable and self.backend.first and self.backend.says_stop:
                 self.tell(self.backend.describe_stop(self.round), urgent=True)
 
     def _tell_goal(self) -> str:
-        """Tell and return how near the run came to its goal, where it has one."""
+        """Report and return a sentence on how near the run came to its stopping criterion, or an empty string."""
         algorithm = self.nodes[0].algorithm
         model = self.states[0].model
-        bound = algorithm.optimality_gap(model)
-        done = algorithm.done(model)
-        if bound is None:
-            near = algorithm.ending(model)
-        elif isfinite(bound):
+        gap_bound = algorithm.optimality_gap(model)
+        has_terminated = algorithm.done(model)
+        if gap_bound is None:
+            goal_status = algorithm.ending(model)
+        elif isfinite(gap_bound):
             # The models have moved since, and not every method lowers the objective in every round.
-            near = f"the optimality gap {'is' if done else 'of earlier models is'} at most {bound:.3g}"
+            goal_status = (
+                f"the optimality gap {'is' if has_terminated else 'of earlier models is'} at most {gap_bound:.3g}"
+            )
         else:
-            near = "no bound on the optimality gap is known"
-        if not near:
+            goal_status = "no bound on the optimality gap is known"
+        if not goal_status:
             return ""
-        text = f"{'stopped after' if done else 'did not terminate within'} {self.round} rounds: {near}"
+        text = f"{'stopped after' if has_terminated else 'did not terminate within'} {self.round} rounds: {goal_status}"
         self.tell(text)
         return text
 
     def _report_ending(self, outcome: Outcome) -> Outcome:
-        """Tell what the honest ranks have reached, once all processes have written their files."""
+        """Assess and report the final losses of the honest ranks, and return the outcome with these findings.
+
+        This is called once all processes have written their files.
+        """
         if outcome.stopped or (self.files and not (self.backend.first and self.backend.closes)):
             return outcome
         from dmtl.results.ending import Ending, judge_losses, read_ending  # Other processes need not load it.
@@ -395,18 +413,20 @@ class Runner:
         elif minimises(plan):
             keys = ("stream", "start_from", "rounds", "personalise", "stop", "tune")
             settings = {key: getattr(plan.config, key) for key in keys}
-            whole = outcome.round == plan.config.rounds
+            is_complete = outcome.round == plan.config.rounds
             losses = (self._first_losses, self._earlier_losses, self._last_losses)
-            ending = judge_losses(settings, *losses, whole and bool(plan.last_third), whole * self._earlier_round)
+            ending = judge_losses(
+                settings, *losses, is_complete and bool(plan.last_third), is_complete * self._earlier_round
+            )
         else:
             ending = Ending()
-        for text, warning in ending.lines():
-            self.tell(text, warning)
+        for text, is_warning in ending.lines():
+            self.tell(text, is_warning)
         unconverged = outcome.unconverged or ending.unconverged
         return outcome._replace(warnings=tuple(self.warnings), unconverged=unconverged, falling=ending.falling)
 
     def claim(self) -> None:
-        """Take the run folder, if there is one."""
+        """Claim the run folder for this job, if the run has one."""
         if self.files:
             self.files.claim(self.backend)
 
@@ -435,8 +455,8 @@ class Runner:
         self._remember(evaluation)
 
     def _remember(self, evaluation: Evaluation) -> None:
-        """Check the losses against the earlier ones, and keep those that the ending needs."""
-        # An attack may drive the method's models away, and the last step then returns to the rank's own rows.
+        """Check the losses for divergence, and store those that the final assessment needs."""
+        # An attack may make the method's models diverge. The personalising step then falls back on the rank's own rows.
         survives_growth = self.plan.config.personalise and self.plan.byzantine
         for index, (node, loss) in enumerate(zip(evaluation.nodes, evaluation.losses, strict=True)):
             rank = node.view.rank
@@ -469,7 +489,10 @@ class Runner:
             self.files.note(event, about, **values)
 
     def tell(self, text: str, warning: bool = False, urgent: bool = False) -> None:
-        """Pass a ``Message`` to the observers."""
+        """Pass a ``Message`` to the observers, and keep it for the outcome if it is a warning.
+
+        Only the first process passes on messages that are not ``urgent``.
+        """
         if warning:
             self.warnings.append(text)
         for observer in self._observers if urgent or self.backend.first else ():

@@ -13,31 +13,32 @@ from dmtl.core.loop import Stop
 __all__ = ["SIGNALS", "StopSignals", "next_checkpoint"]
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1)
-"""What batch systems, people and launchers send. mpirun forwards SIGUSR1 and waits; after one of the others it kills
-its ranks within a quarter of a second."""
+"""The signals that batch systems, users and launchers send. mpirun forwards SIGUSR1 and waits; after one of the others
+it kills its ranks within a quarter of a second."""
 
 
 class StopSignals:
     """A context manager in which the first signal lowers the stop round; a second SIGINT interrupts at once."""
 
     def __init__(
-        self, stop: Stop, earliest: Callable[[], int], on_signal: Callable[[int, int], None] | None = None
+        self, stop: Stop, find_earliest_stop: Callable[[], int], on_signal: Callable[[int, int], None] | None = None
     ) -> None:
-        """``earliest()`` is the first round before which the loop can stop.
+        """Prepare the handlers.
 
-        ``on_signal`` is called with it and the signal.
+        ``find_earliest_stop()`` returns the first round before which the loop can stop. ``on_signal`` is called with
+        that round and the number of the signal.
         """
         self.number = 0
-        """the first signal; 0: none yet"""
+        """The number of the first signal, or 0 if none has arrived."""
         self._stop = stop
-        self._earliest = earliest
+        self._earliest = find_earliest_stop
         self._on_signal = on_signal
         self.round = 0
-        """the first round before which the loop can stop since then"""
+        """The first round before which the loop could stop when that signal arrived."""
         self._before: dict[int, Any] = {}
 
     def __enter__(self) -> StopSignals:
-        if threading.current_thread() is threading.main_thread():  # Python refuses it in other threads.
+        if threading.current_thread() is threading.main_thread():  # Only this thread may set handlers.
             self._before = {number: signal.signal(number, self._handle) for number in SIGNALS}
         return self
 
@@ -51,7 +52,7 @@ class StopSignals:
         return signal.Signals(self.number).name
 
     def set_stop(self, round: int) -> None:
-        """Let the loop stop before ``round``, or earlier where a signal has come."""
+        """Make the loop stop before ``round``, or earlier if a signal has arrived."""
         self._stop.round = round
         if self.number:  # It is read after the stop round is set, because a signal may come in between.
             self._stop.round = min(round, self.round)
@@ -68,6 +69,9 @@ class StopSignals:
             self._on_signal(self.round, number)
 
 
-def next_checkpoint(done: int, every: int, rounds: int) -> int:
-    """Return the number of rounds after which to save next, with ``done`` of ``rounds`` rounds done; 0: never."""
-    return min(rounds, done - done % every + every) if every else rounds
+def next_checkpoint(finished_rounds: int, every: int, rounds: int) -> int:
+    """Return the round of the next checkpoint after ``finished_rounds``, or ``rounds`` if that comes first.
+
+    ``every`` is the number of rounds between checkpoints, or 0 for a run without checkpoints.
+    """
+    return min(rounds, finished_rounds - finished_rounds % every + every) if every else rounds

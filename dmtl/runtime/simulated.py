@@ -1,6 +1,6 @@
-"""Several ranks in one process: a transport that copies rows between mailboxes, with the same bits as MPI.
+"""The transport for several ranks in one process. It copies messages, and its results are bitwise equal to MPI's.
 
-Where other processes have the other ranks, a ``Border`` carries the messages between them; see ``groups``.
+If some ranks are in other processes, a ``Border`` carries the messages between the processes; see ``groups``.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from dmtl.runtime.board import Board, Link, Reader, Writer
 __all__ = ["Border", "LocalRound", "RecordRank", "connect_nodes", "have_terminated", "run_nodes"]
 
 RecordRank = Callable[[int, NodeState], None]
-"""Called with a rank and its state after a round."""
+"""A callback that receives a rank and its state after a round."""
 
 
 @np.errstate(over="ignore", invalid="ignore")  # Malicious messages may hold anything, as in ``loop.run``.
@@ -41,10 +41,11 @@ def run_nodes(
     evaluate: Callable[[Sequence[NodeState]], None] | None = None,
     watch: Callable[[Sequence[NodeState]], None] | None = None,
 ) -> list[NodeState]:
-    """Run all ranks from ``states`` (their starts if None) to the end of round ``rounds`` - 1, or to ``stop``.
+    """Run all ranks until ``rounds`` rounds are done, ``stop`` is reached or the method terminates; return the states.
 
-    ``nodes[r]`` is rank r. A method that has terminated ends the loop. ``evaluate`` is called when ``record`` is,
-    after a round, with all states at once: those in batches stay there. ``watch`` gets them after every round.
+    ``nodes[r]`` is rank r. The ranks begin at ``states``, or at their initial states if that is None. Every ``every``
+    rounds and at the end, ``record`` is called for each rank, and ``evaluate`` is called once with all states, without
+    unpacking batches. ``watch`` receives all states after every round.
     """
     if states is None:
         states = [node.start() for node in nodes]
@@ -53,17 +54,17 @@ def run_nodes(
                 record(rank, state)
     stop = stop or Stop(rounds)
     round = states[0].view.round
-    over = have_terminated(nodes, states)
-    if round >= stop.round or over:
+    has_terminated = have_terminated(nodes, states)
+    if round >= stop.round or has_terminated:
         return list(states)
-    network = connect_nodes(nodes, states)
-    while round < stop.round and not over:
-        states = network.play(states)
+    driver = connect_nodes(nodes, states)
+    while round < stop.round and not has_terminated:
+        states = driver.play(states)
         round += 1
         if watch:
             watch(states)
-        over = have_terminated(nodes, states)
-        if over or due(round, every, rounds):
+        has_terminated = have_terminated(nodes, states)
+        if has_terminated or due(round, every, rounds):
             if evaluate:
                 evaluate(states)
             if record:
@@ -73,20 +74,20 @@ def run_nodes(
 
 
 def connect_nodes(nodes: Sequence[Node], states: Sequence[NodeState]) -> JointNodes | LocalRound:
-    """Return what plays the rounds of all ranks of a run, from ``states`` on."""
+    """Return the object that runs the rounds of all ranks of a run, beginning at ``states``."""
     if nodes[0].algorithm._joint_rounds():
         return JointNodes(nodes, np.zeros(len(nodes), np.int64))
     return LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
 
 
 def have_terminated(nodes: Iterable[Node], states: Iterable[NodeState]) -> bool:
-    """Return whether the methods of all ranks have terminated."""
-    if isinstance(states, States) and states.batched and (first := states.batched[0]).together is not None:
+    """Return whether the method has terminated on all of the ``nodes``."""
+    if isinstance(states, States) and states.batched and (first_batch := states.batched[0]).together is not None:
         try:
-            if not first.batch.node.algorithm.done(first.together.model):
+            if not first_batch.batch.node.algorithm.done(first_batch.together.model):
                 return False
         except Exception as error:  # The members may differ, so they are asked one by one below.
-            first.batch.log_fallback("the test for termination", error)
+            first_batch.batch.log_fallback("the test for termination", error)
     return all(node.algorithm.done(state.model) for node, state in zip(nodes, states, strict=True))
 
 
@@ -94,16 +95,16 @@ class Border(Protocol):
     """Carries the messages between the ranks of this process and those of others."""
 
     rushing: frozenset[int]
-    """the rushing ranks of all processes; where there are some, ``swap`` is called twice in a round"""
+    """The rushing ranks of all processes. If there are any, ``swap`` is called twice in a round."""
     incoming: list[Link]
     """The links whose messages come from other processes."""
 
     def swap(self, board: Board) -> None:
-        """Send the last messages on the board to the other processes, and put theirs into its remote rows."""
+        """Send the board's latest messages to the other processes, and write their messages into its remote rows."""
 
 
 class _Port:
-    """The connection of a single node or of a batch to the board, with the buffer of what it has received.
+    """The connection of a single node or of a batch to the board, with the buffer of its received messages.
 
     ``rushing`` has the rushing ranks of all processes.
     """
@@ -131,13 +132,13 @@ class _Port:
 
     def send(self, state: Any) -> Any:
         """Post this round's messages, and return the state from which to step."""
-        sent, state = self.sender.send(state, self.inbox if self.rushes else None)
-        if type(sent) is list:
-            for writer, outbox in zip(self._member_writers, sent, strict=True):
+        outgoing_messages, state = self.sender.send(state, self.inbox if self.rushes else None)
+        if type(outgoing_messages) is list:
+            for writer, outbox in zip(self._member_writers, outgoing_messages, strict=True):
                 writer.post(outbox)
         else:
-            self._writer.post(sent)
-        if self.rushes:  # It has received already, and only its own vectors are missing.
+            self._writer.post(outgoing_messages)
+        if self.rushes:  # A rushing node has already received, so its inbox lacks only its own vectors.
             self._block[self._layout.starts] = self._writer.get_common()
         return state
 
@@ -153,7 +154,7 @@ class _Port:
 
 
 class LocalRound:
-    """Plays the rounds of the ranks of one process. Nodes of one kind step together; see ``_node_batches``."""
+    """Runs the rounds of the ranks of one process. Similar nodes step together; see ``_node_batches``."""
 
     def __init__(
         self, nodes: Mapping[int, Node], states: Mapping[int, NodeState], border: Border | None = None
@@ -164,58 +165,66 @@ class LocalRound:
         self._boards = _make_boards(nodes, border.incoming if border else ())
         for rank in self._rushing & nodes.keys():
             board = self._boards[nodes[rank].message_format]
-            last_sent = states[rank].channel.sent if states[rank].view.round else None
-            Writer(board, [nodes[rank]]).post(Outbox((), board.silence if last_sent is None else last_sent))
+            last_messages = states[rank].channel.sent if states[rank].view.round else None
+            Writer(board, [nodes[rank]]).post(Outbox((), board.silence if last_messages is None else last_messages))
         self._connect(form_batches(nodes.values()))
 
     def _connect(self, batches: list[NodeBatch]) -> None:
         self.batches = batches
         self._indices = {rank: index for index, rank in enumerate(self.nodes)}
-        members = {node.view.rank for batch in batches for node in batch.nodes}
-        single = {rank: node for rank, node in self.nodes.items() if rank not in members}
-        self._single_ranks = list(single)
-        self._ports = [_Port(self._boards[node.message_format], node, self._rushing) for node in single.values()]
+        batched_ranks = {node.view.rank for batch in batches for node in batch.nodes}
+        single_nodes = {rank: node for rank, node in self.nodes.items() if rank not in batched_ranks}
+        self._single_ranks = list(single_nodes)
+        self._ports = [_Port(self._boards[node.message_format], node, self._rushing) for node in single_nodes.values()]
         self._ports += [_Port(self._boards[batch.nodes[0].message_format], batch, self._rushing) for batch in batches]
 
     def round(self, states: list[NodeState]) -> None:
-        """Play one round and update ``states``, which are in the order of the nodes. ``play`` is faster."""
+        """Run one round and update ``states``, which are in the order of the nodes. ``LocalRound.play`` is faster."""
         states[:] = self.play(states)
 
     def play(self, states: Sequence[NodeState]) -> States:
-        """Return the states after one round, in the order of the nodes. It is fastest on its own last result."""
+        """Return the states after one round, in the order of the nodes.
+
+        The call is fastest if ``states`` is the result of the previous call.
+        """
         if any(batch.needs_one_degree for batch in self.batches):
             self._divide_by_degree()
-        sent = self._exchange(self._divide_states(states))
+        states_after_send = self._exchange(self._divide_states(states))
         try:
-            after = [port.sender.step(state, port.inbox) for port, state in zip(self._ports, sent, strict=True)]
+            new_states = [
+                port.sender.step(state, port.inbox) for port, state in zip(self._ports, states_after_send, strict=True)
+            ]
         except DivergedError:
-            self._raise_first_divergence(sent)
+            self._raise_first_divergence(states_after_send)
             raise
-        return self._join_states(after, round_of(states) + 1)
+        return self._join_states(new_states, round_of(states) + 1)
 
     def _divide_by_degree(self) -> None:
-        divided = [batch for batch in self.batches if batch.needs_one_degree]
+        batches_to_divide = [batch for batch in self.batches if batch.needs_one_degree]
         reason = "the method can batch only ranks of equal degree, and theirs are rare"
-        smaller = [NodeBatch(members) for batch in divided for members in group_by_degree(batch.nodes, reason)]
-        self._connect([batch for batch in self.batches if batch not in divided] + smaller)
+        new_batches = [
+            NodeBatch(members) for batch in batches_to_divide for members in group_by_degree(batch.nodes, reason)
+        ]
+        self._connect([batch for batch in self.batches if batch not in batches_to_divide] + new_batches)
 
     def _divide_states(self, states: Sequence[NodeState]) -> list[Any]:
         """Return the state of each port."""
         if isinstance(states, States) and states.indices is self._indices:
             return [*states.single.values(), *states.batched]
-        by_rank = dict(zip(self.nodes, states, strict=True))
-        initial = states.batched if isinstance(states, States) and not states.round else ()
-        if [part.batch.nodes for part in initial] == [batch.nodes for batch in self.batches]:
-            batched = [*map(NodeBatch.take_over, self.batches, initial)]
+        states_by_rank = dict(zip(self.nodes, states, strict=True))
+        initial_batches = states.batched if isinstance(states, States) and not states.round else ()
+        if [part.batch.nodes for part in initial_batches] == [batch.nodes for batch in self.batches]:
+            batch_states = [*map(NodeBatch.take_over, self.batches, initial_batches)]
         else:
-            batched = [
-                BatchStates(batch, None, [by_rank[node.view.rank] for node in batch.nodes]) for batch in self.batches
+            batch_states = [
+                BatchStates(batch, None, [states_by_rank[node.view.rank] for node in batch.nodes])
+                for batch in self.batches
             ]
-        return [by_rank[rank] for rank in self._single_ranks] + batched
+        return [states_by_rank[rank] for rank in self._single_ranks] + batch_states
 
     def _join_states(self, states: list[Any], round: int) -> States:
-        single = dict(zip(self._single_ranks, states, strict=False))
-        return States(self._indices, single, states[len(single) :], round)
+        single_states = dict(zip(self._single_ranks, states, strict=False))
+        return States(self._indices, single_states, states[len(single_states) :], round)
 
     def _exchange(self, states: list[Any]) -> list[Any]:
         """Let all ports send and receive, and return the states from which they step."""
@@ -235,22 +244,22 @@ class LocalRound:
             if port.rushes == to_rushing:
                 port.receive()
 
-    def _raise_first_divergence(self, sent: list[Any]) -> None:
+    def _raise_first_divergence(self, states_after_send: list[Any]) -> None:
         """Step all nodes alone, so that the error names the first rank that diverges, whichever batch it is in."""
         inboxes: dict[int, Inbox] = {}
         for port in self._ports:
             ranks = [node.view.rank for node in port.nodes]
             inboxes.update(zip(ranks, from_batch(port.inbox, len(ranks)), strict=True))
-        for (rank, node), state in zip(self.nodes.items(), self._join_states(sent, 0), strict=True):
+        for (rank, node), state in zip(self.nodes.items(), self._join_states(states_after_send, 0), strict=True):
             node.step(state, inboxes[rank])
 
 
-def _make_boards(nodes: Mapping[int, Node], incoming: Sequence[Link]) -> dict[Any, Board]:
-    """Return a board for each format of messages. Only ranks that exchange nothing may differ in it."""
-    by_format: dict[Any, list[Node]] = {}
+def _make_boards(nodes: Mapping[int, Node], incoming_links: Sequence[Link]) -> dict[Any, Board]:
+    """Return a board for each message format. Raises ConfigError if ranks that exchange messages differ in format."""
+    nodes_by_format: dict[Any, list[Node]] = {}
     for node in nodes.values():
-        by_format.setdefault(node.message_format, []).append(node)
-    for rank, node in nodes.items() if len(by_format) > 1 else ():
+        nodes_by_format.setdefault(node.message_format, []).append(node)
+    for rank, node in nodes.items() if len(nodes_by_format) > 1 else ():
         for target in nodes.keys() & node.view.targets if prod(node.message_shape) else ():
             if nodes[target].message_format != node.message_format:
                 raise ConfigError(
@@ -258,4 +267,4 @@ def _make_boards(nodes: Mapping[int, Node], incoming: Sequence[Link]) -> dict[An
                     f"{target} expects {nodes[target].message_shape} in {nodes[target].dtype}. Give both the same "
                     f"features and precision."
                 )
-    return {message_format: Board(members, incoming) for message_format, members in by_format.items()}
+    return {message_format: Board(members, incoming_links) for message_format, members in nodes_by_format.items()}
