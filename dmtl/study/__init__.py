@@ -1,1 +1,1 @@
-"""Whole comparisons: many runs in one command, their table and statistics."""
+"""Studies, which run all combinations of some settings and compare them in tables, figures and statistical tests."""

@@ -1,4 +1,4 @@
-"""``dmtl.run_study``: the command ``dmtl study`` as a function, and its result."""
+"""The function ``dmtl.run_study``, which does the work of the command ``dmtl study``, and its result."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 __all__ = ["StudyResult", "run_study"]
 
 _KEYWORDS = {"graph": "topology", "task": "task_column", "every": "eval_every"}
-"""The keywords of ``simulate`` that the command names otherwise."""
+"""The name of the command's option for each keyword of ``simulate`` that has another name."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -46,7 +46,7 @@ class StudyResult:
     Parameters
     ----------
     warnings : tuple of str
-        Why runs have failed, and the warnings of the runs for which the table has no mark.
+        The reasons why runs have failed, and those warnings of the runs that the table does not already show.
 
     Examples
     --------
@@ -68,7 +68,7 @@ class StudyResult:
 
     @property
     def notes(self) -> tuple[str, ...]:
-        """All sentences on the default table, including those that it does not print."""
+        """All notes on the default table, including those that are not printed below the table."""
         return tuple(list_legend(self._tabulate()))
 
     def summary(self, metric: str = "", **layout: Any) -> Any:
@@ -87,8 +87,8 @@ class StudyResult:
         -------
         pandas.DataFrame
             A row for each cell: its settings, the ``metric``, the ``mean``, half its 95 % interval as ``spread``,
-            whether it is ``best`` beyond chance, and the marks that any cell has. ``attrs["notes"]`` says how to
-            read it, for example over which settings it averages.
+            whether it is ``best`` beyond chance, and a column for each mark that some cell has. ``attrs["notes"]`` says
+            how to read the table, for example over which settings it averages.
 
         Raises
         ------
@@ -133,7 +133,8 @@ class StudyResult:
         Returns
         -------
         matplotlib.figure.Figure
-            The means with their intervals; over Byzantine ranks as curves, and over data sets as mean places.
+            The means with their intervals. A study over Byzantine ranks is drawn as curves, and one over data sets as
+            the mean place of each row in their rankings.
         """
         table = self._tabulate(metric, **layout)
         return make_figure(table, choose_width(table), self._grid.list_results(self._done))
@@ -151,17 +152,20 @@ class StudyResult:
             return None
 
     def _tabulate(self, metric: str = "", **options: Any) -> Table:
-        if wrong := options.keys() - {"rows", "columns", "where", "against", "worst"}:
-            raise ConfigError(f"a table has no option {min(wrong)!r}. Give rows, columns, where, against or worst.")
-        worst = [*map(_name_option, _as_list(options.get("worst", ())))]
+        """Return the table of a metric, with the layout ``options`` that `summary` describes."""
+        if unknown_options := options.keys() - {"rows", "columns", "where", "against", "worst"}:
+            raise ConfigError(
+                f"a table has no option {min(unknown_options)!r}. Give rows, columns, where, against or worst."
+            )
+        worst_settings = [*map(_name_option, _as_list(options.get("worst", ())))]
         layout = Layout(
             tuple(map(_name_option, _as_list(options.get("rows", ())))),
             _name_option(options.get("columns", "")),
             metric,
-            {_name_option(name): [*map(_spell, _as_list(own))] for name, own in options.get("where", {}).items()},
+            {_name_option(name): [*map(_spell, _as_list(values))] for name, values in options.get("where", {}).items()},
             {_name_option(name): _spell(value) for name, value in options.get("against", {}).items()},
-            ",".join(name for name in worst if name != "rank"),
-            "rank" in worst,
+            ",".join(name for name in worst_settings if name != "rank"),
+            "rank" in worst_settings,
         )
         return make_table(self._grid, self._grid.list_results(self._done), layout, self._format)
 
@@ -185,14 +189,14 @@ def run_study(
     seeds : int, default=5
         The number of seeds of each combination.
     out : str or pathlib.Path, optional
-        A folder that keeps the study for ``dmtl report``. Runs that it has are not computed again, unless a component
-        is an object of your own class, whose code may have changed. By default the folder is temporary.
+        A folder that keeps the study for ``dmtl report``. Runs that it already contains are not computed again, unless
+        a component is an object of your own class, whose code may have changed. By default the folder is temporary.
     jobs : int, default=1
-        The number of runs side by side. With more than 1, a script needs the guard ``if __name__ == "__main__":``,
-        and components of your own must be given as text, such as ``"own.py:Screen"``.
+        The number of runs that are computed in parallel. With more than 1, a script needs the guard
+        ``if __name__ == "__main__":``, and components of your own must be given as text, such as ``"own.py:Screen"``.
     **options
         The `options` that all runs share, as for `simulate` with ``data``: for example ``data="produc"``,
-        ``topology="complete"`` or ``rounds=100``. Of a frame or file, ``target`` and ``task`` name two columns.
+        ``topology="complete"`` or ``rounds=100``. For a frame or file, ``target`` and ``task`` name two of its columns.
 
     Returns
     -------
@@ -222,53 +226,63 @@ def run_study(
     if not (isinstance(jobs, int) and jobs >= 1):
         raise ConfigError(f"jobs is {jobs!r}. Give the number of runs side by side, which is at least 1.")
     study = _describe_study(over, seeds, options)
-    values = [*study.fixed.values(), *(value for own in study.labelled.values() for value in own.values())]
+    values = [
+        *study.fixed.values(),
+        *(value for values_by_label in study.labelled.values() for value in values_by_label.values()),
+    ]
     has_own_objects = any(map(_is_own_object, values))
     if has_own_objects and jobs > 1:
         raise ConfigError("objects of your own classes run only with jobs=1. Or name them as in 'own.py:Screen'.")
-    with TemporaryDirectory(prefix="dmtl-") as temporary:
-        folder = Path(out or temporary).expanduser()
-        number = read_format(folder)
-        planned = plan_study(study, number, _read_options, key_suffix=f"-{uuid4().hex}" * has_own_objects)
-        log_inferences(dict.fromkeys(planned.inferences))
-        grid = planned.grid
-        done = read_done(folder, grid.settings)
-        grid.write(folder, number)
-        done |= judge_earlier_runs(folder, grid, done, grid.settings, FILE)
-        missing = {key: raw for key, raw in grid.settings.items() if key not in done}
-        computed = compute(missing, folder, jobs, FILE, partial(run_once, study=folder))
-        done |= {run.key: run for run in shown(computed, len(missing))}
-        _, run_warnings = write_outputs(folder, grid, done, has_paper=bool(out))
-    warnings = (*describe_failures(run.why for run in done.values()), *run_warnings)
-    log_inferences(grid.describe_following(done))
+    with TemporaryDirectory(prefix="dmtl-") as temporary_folder:
+        folder = Path(out or temporary_folder).expanduser()
+        format_version = read_format(folder)
+        study_plan = plan_study(study, format_version, _read_options, key_suffix=f"-{uuid4().hex}" * has_own_objects)
+        log_inferences(dict.fromkeys(study_plan.inferences))
+        grid = study_plan.grid
+        finished_runs = read_done(folder, grid.settings)
+        grid.write(folder, format_version)
+        finished_runs |= judge_earlier_runs(folder, grid, finished_runs, grid.settings, FILE)
+        missing_runs = {key: raw_config for key, raw_config in grid.settings.items() if key not in finished_runs}
+        new_runs = compute(missing_runs, folder, jobs, FILE, partial(run_once, study=folder))
+        finished_runs |= {run.key: run for run in shown(new_runs, len(missing_runs))}
+        _, run_warnings = write_outputs(folder, grid, finished_runs, has_paper=bool(out))
+    warnings = (*describe_failures(run.why for run in finished_runs.values()), *run_warnings)
+    log_inferences(grid.describe_following(finished_runs))
     warn(warnings)
     result = StudyResult(warnings)
-    vars(result).update(_grid=grid._replace(settings=_keep_test_sets(grid)), _done=done, _format=number)
+    vars(result).update(
+        _grid=grid._replace(settings=_keep_test_sets(grid)), _done=finished_runs, _format=format_version
+    )
     return result
 
 
 def _keep_test_sets(grid: Grid) -> dict[str, dict[str, Any]]:
-    """Return the only setting of the runs that a table reads, so that a result holds neither data nor objects."""
-    return {key: {"test_set": raw.get("test_set", "own")} for key, raw in grid.settings.items()}
+    """Return the settings of each run, reduced to ``test_set``.
+
+    A table reads no other setting, and without the others a `StudyResult` holds neither data nor the user's objects.
+    """
+    return {key: {"test_set": raw_config.get("test_set", "own")} for key, raw_config in grid.settings.items()}
 
 
 def _describe_study(over: Any, seeds: int, options: Mapping[str, Any]) -> Study:
+    """Check the arguments of `run_study`, and return the `Study` that they define."""
     if not (isinstance(over, Mapping) and over):
         raise ConfigError(f"over is {over!r}. Give the values to compare, as in {{'algorithm': ['local', 'auto']}}.")
-    labelled = {_name_option(name): _label_values(_name_option(name), values) for name, values in over.items()}
-    fixed = {_name_option(name): value for name, value in options.items() if value is not None}
-    if repeated := fixed.keys() & labelled.keys():
-        raise ConfigError(f"{min(repeated)} is given in over and as a keyword. Leave out one of them.")
-    study = read_study("", fixed, {name: [*values] for name, values in labelled.items()}, seeds)
-    return study._replace(labelled=labelled)
+    values_by_label = {_name_option(name): _label_values(_name_option(name), values) for name, values in over.items()}
+    fixed_options = {_name_option(name): value for name, value in options.items() if value is not None}
+    if repeated_options := fixed_options.keys() & values_by_label.keys():
+        raise ConfigError(f"{min(repeated_options)} is given in over and as a keyword. Leave out one of them.")
+    study = read_study("", fixed_options, {name: [*values] for name, values in values_by_label.items()}, seeds)
+    return study._replace(labelled=values_by_label)
 
 
 def _name_option(keyword: str) -> str:
+    """Return the name of the option of ``dmtl study`` that corresponds to a Python keyword."""
     return _KEYWORDS.get(keyword) or name_setting(keyword)
 
 
 def _label_values(option: str, values: Any) -> dict[str, Any]:
-    """Return the values of an option by their names in the table."""
+    """Return the values of an option, keyed by their labels in the table."""
     if isinstance(values, str) or not isinstance(values, Iterable) or hasattr(values, "columns"):
         raise ConfigError(f"over[{option!r}] is of type {type(values).__name__}. Give a list of values.")
     if isinstance(values, Mapping):
@@ -277,8 +291,8 @@ def _label_values(option: str, values: Any) -> dict[str, Any]:
         pairs = [(_make_label(option, value), value) for value in values]
     if not pairs or len(dict(pairs)) < len(pairs):
         raise ConfigError(f"over[{option!r}] has {[label for label, _ in pairs]}. Give values with different names.")
-    objects = {id(value): _make_label(option, value) for _, value in pairs if _is_own_object(value)}
-    if len(set(objects.values())) < len(objects):
+    object_labels = {id(value): _make_label(option, value) for _, value in pairs if _is_own_object(value)}
+    if len(set(object_labels.values())) < len(object_labels):
         raise ConfigError(
             f"over[{option!r}] has objects with the same class and settings, whose runs could not be told apart. Make "
             "what differs a field of a dataclass."
@@ -287,6 +301,7 @@ def _label_values(option: str, values: Any) -> dict[str, Any]:
 
 
 def _make_label(option: str, value: Any) -> str:
+    """Return the text that stands for a value of an option in the table."""
     if _is_scalar(value):
         return _spell(value)
     if any(hasattr(value, name) for name in ("columns", "nodes", "ndim")) and option in ("data", "topology"):
@@ -304,7 +319,7 @@ def _is_scalar(value: Any) -> bool:
 
 
 def _spell(value: Any) -> str:
-    """Return a number, a path, a truth value or None as the command line has it."""
+    """Return a number, a path, a truth value or None as it is written on the command line."""
     return str(value).lower() if value is None or isinstance(value, bool) else str(value)
 
 
@@ -313,14 +328,14 @@ def _as_list(values: Any) -> Sequence[Any]:
 
 
 def _is_own_object(value: Any) -> bool:
-    """Return whether a value is or contains an object whose behaviour its settings do not determine."""
+    """Return whether a value is or contains an object of the user's, whose behaviour is not fixed by its settings."""
     if isinstance(value, Mapping | list | tuple):
         return any(map(_is_own_object, value.values() if isinstance(value, Mapping) else value))
     package = type(value).__module__.partition(".")[0]
     if package == "dmtl":
         return any(_is_own_object(getattr(value, name)) for name in getattr(value, "__dataclass_fields__", ()))
-    is_plain = package in ("builtins", "numpy", "networkx", "scipy", "pandas", "polars", "pathlib")
-    return not is_plain or (callable(value) and package == "builtins")
+    is_standard_type = package in ("builtins", "numpy", "networkx", "scipy", "pandas", "polars", "pathlib")
+    return not is_standard_type or (callable(value) and package == "builtins")
 
 
 def _read_options(options: dict[str, Any]) -> dict[str, Any]:
@@ -332,9 +347,9 @@ def _read_options(options: dict[str, Any]) -> dict[str, Any]:
     settings = combine(describe_experiment(data, tasks, arguments, {}), {}, assignments)
     if settings["data"]["name"] == "frame":
         frame = to_pandas(data)
-        cells = optional_module("data", "pandas", "pandas").util.hash_pandas_object(frame, index=False)
-        columns = [(name, repr(kind)) for name, kind in frame.dtypes.items()]
-        digest = hashlib.sha256(repr(columns).encode() + cells.to_numpy().tobytes()).hexdigest()
+        row_hashes = optional_module("data", "pandas", "pandas").util.hash_pandas_object(frame, index=False)
+        columns = [(name, repr(dtype)) for name, dtype in frame.dtypes.items()]
+        digest = hashlib.sha256(repr(columns).encode() + row_hashes.to_numpy().tobytes()).hexdigest()
         settings["data"]["path"] += f" {digest}"
     # Graphs and other objects become specs, which can be stored and compared.
     return {key: value if isinstance(value, str) else spelled(key, value) for key, value in settings.items()}

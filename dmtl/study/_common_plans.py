@@ -1,4 +1,4 @@
-"""What one plan says about other runs of a study, so that a part of the study need not plan them."""
+"""Reuse of one run's plan for other runs, so that a job which computes a part of a study need not plan them all."""
 
 from __future__ import annotations
 
@@ -13,11 +13,14 @@ from dmtl.results.baseline import BEST_ALONE, choose_baseline
 __all__ = ["describe_data", "has_common_reference"]
 
 
-def describe_data(raw: Mapping[str, Any]) -> str:
+def describe_data(raw_config: Mapping[str, Any]) -> str:
     """Return a text that is the same for runs which differ only in their method, their screen and their attack."""
-    return repr({name: value for name, value in raw.items() if name not in ("algorithm", "screen", "byzantine")})
+    return repr({name: value for name, value in raw_config.items() if name not in ("algorithm", "screen", "byzantine")})
 
 
-def has_common_reference(planned: Config) -> bool:
-    """Return whether the reference of a run depends on no method, so that one plan serves all runs on its data."""
-    return choose_baseline(msgspec.to_builtins(planned)) == BEST_ALONE
+def has_common_reference(planned_config: Config) -> bool:
+    """Return whether a run's baseline of learning alone is independent of the method.
+
+    One plan then provides the baseline for all runs on the same data.
+    """
+    return choose_baseline(msgspec.to_builtins(planned_config)) == BEST_ALONE

@@ -1,13 +1,14 @@
-"""Compare the resolved plans of a study's runs, and name the differences that the labels of its cells do not.
+"""Compare the resolved plans of a study's runs, and report the differences that the labels of its cells do not show.
 
 Theory of operation
 -------------------
 A run stores an *outline* of its plan: every setting as text, under the component that owns it. The study stores the
-same outline of what the user asked for, as far as that varies. A setting is reported if two runs with the same seed
-and the same owner have different values. The report leaves out the runs whose value the user has stated, because their
-label says it. Nothing here knows what a setting means, so one that the planner newly chooses is named without new code.
-Settings of different methods cannot be compared by name, so the outline also has the training that they amount to.
-It also has the planner's decisions that overrule a stated value. These make a label false, so they are always reported.
+same outline of the settings that the user requested, reduced to those that vary. A setting is reported if two runs with
+the same seed and the same owner have different values. The report leaves out the runs whose value the user has stated,
+because their label shows that value. Nothing here knows what a setting means, so one that the planner newly chooses is
+named without new code. Settings of different methods cannot be compared by name, so the outline also has the training
+that they amount to. It also has the planner's decisions that overrule a stated value. These make a label false, so they
+are always reported.
 """
 
 from __future__ import annotations
@@ -42,12 +43,12 @@ __all__ = [
 ]
 
 Outline = Mapping[str, Mapping[str, str]]
-"""The settings of a run as text, by their owner, such as "screen median", and their name."""
+"""The settings of a run as text, keyed by the component that owns them, such as "screen median", and then by name."""
 NO_OUTLINE: Outline = {}
 Labels = Mapping[str, str]
 """The values of the settings that a study varies."""
 _Cell = tuple[tuple[str, str], ...]
-"""Labels, or some of them, as pairs of a name and a value."""
+"""The labels of a table cell, or some of them, as pairs of a setting's name and its value."""
 
 _OR = ", or "
 _RUN = ""
@@ -55,28 +56,28 @@ _RUN = ""
 _ATTACKERS = "byzantine the Byzantine ranks"
 _TRAINING = "training"
 _REPLACED = "replaced"
-"""The owner of the sentence on each setting whose stated value a decision has overruled."""
+"""The owner under which an outline has a sentence for each stated setting that the planner has overruled."""
 _ABSENT = "none"
 _UNCOMPARED = ("name", "out", "seed", "format", "force", "eval_every", "curve_rows", "rank_order", "personalise")
-"""These change no model, or pair the runs, or have a mark of their own in each cell."""
+"""The settings that are not compared, because they change no model, pair the runs, or have their own mark in a cell."""
 _MOST_VALUES = 4
-"""Of more numbers than these, a sentence gives only the smallest and the largest."""
+"""The largest number of numeric values that a note lists. If there are more, it gives the smallest and the largest."""
 _UNEQUAL_STEPS = 2
-"""The ratio of gradient steps from which a table prints them."""
+"""The ratio between the gradient steps of two runs from which the note on this difference is essential."""
 
 
 class Note(NamedTuple):
-    """A sentence on a table."""
+    """A sentence that is printed below a table."""
 
     text: str
     is_essential: bool = True
-    """Whether it changes how the table must be read. The others are printed only if no file has them."""
+    """Whether the note changes how the table must be read. Other notes are printed only if no file contains them."""
     setting: str = ""
-    """The setting in which it says that cells differ, if any."""
+    """The setting in which cells differ according to the note, or an empty string."""
 
 
 class Planned(NamedTuple):
-    """One run of a comparison."""
+    """One run of a comparison, with the outlines of its requested (``asked``) and its actual (``taken``) settings."""
 
     labels: Labels
     seed: int
@@ -84,26 +85,26 @@ class Planned(NamedTuple):
     taken: Outline
 
 
-def outline_config(config: Config, **measured: Any) -> dict[str, dict[str, str]]:
-    """Return the outline of a configuration. What was ``measured`` in the run replaces the setting of that name."""
-    plain = msgspec.to_builtins(config) | measured
-    plain.pop("planning", None)  # It is a record of the planner, and no setting.
+def outline_config(config: Config, **measurements: Any) -> dict[str, dict[str, str]]:
+    """Return the outline of a configuration. Values that were measured in the run replace settings of the same name."""
+    config_values = msgspec.to_builtins(config) | measurements
+    config_values.pop("planning", None)  # This entry is a record of the planner, and not a setting.
     outline: dict[str, dict[str, str]] = {_RUN: {}}
 
     def add_components(owner: str, key: str, components: Sequence[tuple[str, Mapping[str, Any]]]) -> None:
         outline.setdefault(owner, {})[key] = "+".join(spec["name"] for _, spec in components) or _ABSENT
         for kind, spec in components:
-            own = outline.setdefault(f"{kind} {name_method(spec)}", {})
+            component_settings = outline.setdefault(f"{kind} {name_method(spec)}", {})
             for name, value in spec.items():
                 if name != "name":  # A value without a name is that of the first setting.
-                    own[name or next(iter(settings(kind, spec["name"])), "")] = _spell(value)
+                    component_settings[name or next(iter(settings(kind, spec["name"])), "")] = _spell(value)
 
-    *pre_screens, screen = plain.pop("screen")
+    *pre_screens, screen = config_values.pop("screen")
     add_components(_RUN, "screen", [*(("pre-screen", spec) for spec in pre_screens), ("screen", screen)])
-    if groups := [group for group in plain.pop("byzantine") if group["ranks"] or group["count"]]:
+    if groups := [group for group in config_values.pop("byzantine") if group["ranks"] or group["count"]]:
         for kind in ("attack", "poison"):
             add_components(_ATTACKERS, kind, [(kind, group[kind]) for group in groups if group[kind]])
-    for key, value in plain.items():
+    for key, value in config_values.items():
         if isinstance(value, Mapping):
             add_components(_RUN, key, [(key.replace("_", "-"), value)])
         elif key not in _UNCOMPARED:
@@ -112,116 +113,134 @@ def outline_config(config: Config, **measured: Any) -> dict[str, dict[str, str]]
 
 
 def outline_run(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], rounds: int) -> Outline:
-    """Return the outline of a run that has ended in these ``states`` after so many ``rounds``."""
+    """Return the outline of a run that has ended in ``states`` after the given number of ``rounds``."""
     outline = outline_config(plan.config, rounds=rounds)
-    if replaced := {one.setting: one.describe() for one in plan.decisions if one.overruled is not None}:
-        outline[_REPLACED] = replaced
+    if replacements := {
+        decision.setting: decision.describe() for decision in plan.decisions if decision.overruled is not None
+    }:
+        outline[_REPLACED] = replacements
     if states:
         training = summarise_training(plan, nodes, states)._asdict()
         outline[_TRAINING] = {key: _spell(value) for key, value in training.items() if value is not None}
-    steps = []
+    step_sizes = []
     for node in nodes:
         method = node.algorithm
         while isinstance(method, Wrapped):
             method = method.inner
         if method.common_step and isinstance(method.step_size, float):
-            steps.append(method.step_size)
-    if steps:  # A rank whose loss is too steep for the common step takes a shorter one.
-        outline[f"algorithm {name_method(plan.config.algorithm)}"]["step_size"] = _spell(max(steps))
+            step_sizes.append(method.step_size)
+    if step_sizes:  # A rank whose loss is too steep for the common step takes a shorter one.
+        outline[f"algorithm {name_method(plan.config.algorithm)}"]["step_size"] = _spell(max(step_sizes))
     return outline
 
 
 def keep_varied(outlines: Mapping[str, Outline]) -> dict[str, Outline]:
     """Return the outlines without the settings that all of them have with the same value."""
     entries = [
-        {(owner, *item) for owner, own in outline.items() for item in own.items()} for outline in outlines.values()
+        {(owner, *item) for owner, owner_settings in outline.items() for item in owner_settings.items()}
+        for outline in outlines.values()
     ]
-    common = set.intersection(*entries) if entries else set()
+    common_entries = set.intersection(*entries) if entries else set()
     return {
         name: {
-            owner: varied
-            for owner, own in outline.items()
-            if (varied := {key: value for key, value in own.items() if (owner, key, value) not in common})
+            owner: varied_settings
+            for owner, owner_settings in outline.items()
+            if (
+                varied_settings := {
+                    key: value for key, value in owner_settings.items() if (owner, key, value) not in common_entries
+                }
+            )
         }
         for name, outline in outlines.items()
     }
 
 
 def list_replacements(outline: Outline) -> list[str]:
-    """Return the sentences that say what has taken the place of stated settings in a run."""
+    """Return a sentence for each stated setting that the planner has overruled in a run."""
     return [*outline.get(_REPLACED, {}).values()]
 
 
 def describe_differences(runs: Sequence[Planned]) -> list[Note]:
-    """Return a note for each setting in which the runs differ from what the user has said, or from each other."""
+    """Return a note for each setting in which the runs differ from the user's request, or from each other."""
     notes = [*_describe_replacements(runs)]
-    names = dict.fromkeys((owner, key) for run in runs for owner, own in run.taken.items() for key in own)
+    names = dict.fromkeys(
+        (owner, key) for run in runs for owner, owner_settings in run.taken.items() for key in owner_settings
+    )
     for owner, key in names:
         path = f"{owner.partition(' ')[0]}.{key}" if owner else key
         values = [(run, run.taken[owner].get(key, _ABSENT)) for run in runs if owner in run.taken]
-        unexplained = [(run.seed, value) for run, value in values if path not in run.taken.get(_REPLACED, ())]
-        if owner in (_TRAINING, _REPLACED) or not _differ(unexplained):
+        seed_value_pairs = [(run.seed, value) for run, value in values if path not in run.taken.get(_REPLACED, ())]
+        if owner in (_TRAINING, _REPLACED) or not _differ(seed_value_pairs):
             continue
-        unstated = [(run.labels, value) for run, value in values if run.asked.get(owner, {}).get(key) != value]
-        if unstated:
+        unstated_values = [(run.labels, value) for run, value in values if run.asked.get(owner, {}).get(key) != value]
+        if unstated_values:
             setting = f"{key} of {owner.partition(' ')[2]}" if owner else key
-            stated = [run.labels for run, value in values if run.asked.get(owner, {}).get(key) == value]
-            notes.append(Note(f"Cells differ in {setting}: {_describe_values(unstated, stated)}.", False, setting))
+            stated_labels = [run.labels for run, value in values if run.asked.get(owner, {}).get(key) == value]
+            notes.append(
+                Note(f"Cells differ in {setting}: {_describe_values(unstated_values, stated_labels)}.", False, setting)
+            )
     return [*notes, *_describe_training([run for run in runs if _TRAINING in run.taken])]
 
 
 def _describe_replacements(runs: Sequence[Planned]) -> Iterator[Note]:
-    """Yield each decision that overrules a stated setting once, with the cells that it concerns."""
+    """Yield one note for each decision that overrules a stated setting, with the cells that it affects."""
     for sentence in dict.fromkeys(sentence for run in runs for sentence in list_replacements(run.taken)):
-        concerned = [run.labels for run in runs if sentence in list_replacements(run.taken)]
-        spared = [run.labels for run in runs if sentence not in list_replacements(run.taken)]
-        yield Note(f"For {name_concerned(concerned, spared)}, {sentence}")
+        affected_labels = [run.labels for run in runs if sentence in list_replacements(run.taken)]
+        unaffected_labels = [run.labels for run in runs if sentence not in list_replacements(run.taken)]
+        yield Note(f"For {name_concerned(affected_labels, unaffected_labels)}, {sentence}")
 
 
-def name_concerned(concerned: Iterable[Labels], spared: Iterable[Labels]) -> str:
-    """Return a short name for the cells of the ``concerned`` runs, which tells them from those of the ``spared``."""
-    chosen = [tuple(labels.items()) for labels in concerned]
-    others = [tuple(labels.items()) for labels in spared]
-    texts = dict.fromkeys(others, "") | dict.fromkeys(chosen, "concerned")
-    cells = "all cells" if all(texts.values()) else _name_cells(chosen, texts)
-    return cells if set(chosen).isdisjoint(others) else f"{cells}, on some seeds"
+def name_concerned(affected_labels: Iterable[Labels], unaffected_labels: Iterable[Labels]) -> str:
+    """Return a short description of the cells of the affected runs, which distinguishes them from the other cells."""
+    affected_cells = [tuple(labels.items()) for labels in affected_labels]
+    unaffected_cells = [tuple(labels.items()) for labels in unaffected_labels]
+    texts = dict.fromkeys(unaffected_cells, "") | dict.fromkeys(affected_cells, "concerned")
+    description = "all cells" if all(texts.values()) else _name_cells(affected_cells, texts)
+    return description if set(affected_cells).isdisjoint(unaffected_cells) else f"{description}, on some seeds"
 
 
 def _describe_training(runs: Sequence[Planned]) -> Iterator[Note]:
     """Yield a note for each respect in which the runs have trained unequally.
 
-    If they have one method, its settings and the rounds have been compared already, and are not named again.
+    If all runs use the same method, its settings and the rounds have been compared already, and are not reported again.
     """
     methods = {run.taken[_RUN]["algorithm"] for run in runs}
-    is_mixed = len(methods) > 1
-    for key in ("gradient_steps", *(("optimiser", "step_size") if is_mixed else ()), "warm_start"):
+    has_several_methods = len(methods) > 1
+    for key in ("gradient_steps", *(("optimiser", "step_size") if has_several_methods else ()), "warm_start"):
         values = [(run, run.taken[_TRAINING].get(key, "")) for run in runs]
-        by_rounds = key == "gradient_steps" and not is_mixed
+        is_grouped_by_rounds = key == "gradient_steps" and not has_several_methods
         if {value for _, value in values} == {OWN_SOLVER}:
             yield Note("Each method has its own optimiser, so equal rounds need not be equal training.", False, key)
-        if not _differ([((run.seed, by_rounds and run.taken[_RUN]["rounds"]), value) for run, value in values]):
+        if not _differ(
+            [((run.seed, is_grouped_by_rounds and run.taken[_RUN]["rounds"]), value) for run, value in values]
+        ):
             continue
-        is_long = key == "step_size" or len({value for run, value in values if run.seed == runs[0].seed}) > _MOST_VALUES
-        named = []
-        others = []
+        has_many_values = (
+            key == "step_size" or len({value for run, value in values if run.seed == runs[0].seed}) > _MOST_VALUES
+        )
+        unstated_values = []
+        other_labels = []
         for run, value in values:
-            by_method = is_mixed and is_long and "algorithm" in run.labels
-            labels = {"algorithm": run.labels["algorithm"]} if by_method else run.labels
-            if value and not any(own.get(key) == value for own in run.asked.values()):
-                named.append((labels, value))
+            is_named_by_method = has_several_methods and has_many_values and "algorithm" in run.labels
+            labels = {"algorithm": run.labels["algorithm"]} if is_named_by_method else run.labels
+            if value and not any(owner_settings.get(key) == value for owner_settings in run.asked.values()):
+                unstated_values.append((labels, value))
             else:
-                others.append(labels)
-        if named:
-            most = len(named) if is_mixed else _MOST_VALUES
-            rest = "; otherwise not counted" if others and key == "gradient_steps" else ""
+                other_labels.append(labels)
+        if unstated_values:
+            max_values = len(unstated_values) if has_several_methods else _MOST_VALUES
+            suffix = "; otherwise not counted" if other_labels and key == "gradient_steps" else ""
             steps = [int(value) for _, value in values if value and key == "gradient_steps"]
             is_essential = bool(steps) and max(steps) >= _UNEQUAL_STEPS * min(steps)
-            text = f"Cells differ in {key.replace('_', ' ')}: {_describe_values(named, others, most)}{rest}."
+            text = (
+                f"Cells differ in {key.replace('_', ' ')}: "
+                f"{_describe_values(unstated_values, other_labels, max_values)}{suffix}."
+            )
             yield Note(text, is_essential, key)
 
 
 def _differ(values: Sequence[tuple[Hashable, str]]) -> bool:
-    """Return whether any group has two values, given pairs of a group and a value."""
+    """Return whether any group has two different values, given pairs of a group and a value."""
     return len(set(values)) > len(dict(values))
 
 
@@ -247,35 +266,41 @@ def _read_number(text: str) -> float | None:
         return None
 
 
-def _describe_values(values: Sequence[tuple[Labels, str]], stated: Sequence[Labels], most: int = _MOST_VALUES) -> str:
-    """Return which runs have which value. Those whose value is ``stated`` only have to be told from the others."""
-    by_cell = defaultdict[_Cell, set[str]](set)
+def _describe_values(
+    values: Sequence[tuple[Labels, str]], stated_labels: Sequence[Labels], max_values: int = _MOST_VALUES
+) -> str:
+    """Return a text that lists each value with the cells that have it.
+
+    The cells in ``stated_labels`` got their value from the user. They are not listed, but the description must exclude
+    them. Of more than ``max_values`` numeric values, only the smallest and the largest are given.
+    """
+    values_by_cell = defaultdict[_Cell, set[str]](set)
     for labels, value in values:
-        by_cell[tuple(labels.items())].add(value)
-    texts = {cell: _join_values(own) for cell, own in by_cell.items()}
-    everything = {tuple(labels.items()): "" for labels in stated} | texts
-    if len(set(texts.values())) > most and all(_read_number(value) is not None for _, value in values):
-        ends = [choose(values, key=lambda pair: float(pair[1])) for choose in (min, max)]
-        low, high = (f"{value} for {_name_cells([tuple(labels.items())], everything)}" for labels, value in ends)
+        values_by_cell[tuple(labels.items())].add(value)
+    texts = {cell: _join_values(cell_values) for cell, cell_values in values_by_cell.items()}
+    all_texts = {tuple(labels.items()): "" for labels in stated_labels} | texts
+    if len(set(texts.values())) > max_values and all(_read_number(value) is not None for _, value in values):
+        extremes = [choose(values, key=lambda pair: float(pair[1])) for choose in (min, max)]
+        low, high = (f"{value} for {_name_cells([tuple(labels.items())], all_texts)}" for labels, value in extremes)
         return f"from {low}, to {high}"
     groups = defaultdict[str, list[_Cell]](list)
     for cell, text in texts.items():
         groups[text].append(cell)
     scope = ""
-    if stated and len(groups) > 1:  # If one label sets all these runs apart, it is said once.
-        apart = _name_cells([*texts], {cell: str(cell in texts) for cell in everything})
-        if _OR not in apart:
-            scope = f"with {apart}, "
-            everything = texts
-    names = {text: _name_cells(cells, everything) for text, cells in groups.items()}
-    longest = max(names, key=lambda text: len(names[text]))
-    has_rest = everything == texts and len(names) > 1 and _OR in names[longest]
-    clauses = [f"{text} for {name}" for text, name in names.items() if not (has_rest and text == longest)]
-    return scope + "; ".join(clauses + [f"otherwise {longest}"] * has_rest)
+    if stated_labels and len(groups) > 1:  # A label that distinguishes all these runs is mentioned only once.
+        common_label = _name_cells([*texts], {cell: str(cell in texts) for cell in all_texts})
+        if _OR not in common_label:
+            scope = f"with {common_label}, "
+            all_texts = texts
+    names = {text: _name_cells(cells, all_texts) for text, cells in groups.items()}
+    default_text = max(names, key=lambda text: len(names[text]))
+    has_default = all_texts == texts and len(names) > 1 and _OR in names[default_text]
+    clauses = [f"{text} for {name}" for text, name in names.items() if not (has_default and text == default_text)]
+    return scope + "; ".join(clauses + [f"otherwise {default_text}"] * has_default)
 
 
 def _join_values(values: set[str]) -> str:
-    """Return the values that one combination has on its seeds."""
+    """Return a text for the values that one cell has on its seeds, which is a range if they are numbers."""
     if len(values) > 1 and None not in map(_read_number, values):
         return f"{min(values, key=float)} to {max(values, key=float)}"
     if BY_CURVATURE in values and len(values) > 1:
@@ -283,12 +308,21 @@ def _join_values(values: set[str]) -> str:
     return " or ".join(sorted(values))
 
 
-def _name_cells(chosen: Sequence[_Cell], texts: Mapping[_Cell, str]) -> str:
-    """Return few and short sets of labels that cover the ``chosen`` cells, and none that has another text."""
-    rivals = [set(cell) for cell, text in texts.items() if text != texts[chosen[0]]]
+def _name_cells(cells: Sequence[_Cell], texts: Mapping[_Cell, str]) -> str:
+    """Return a short description by labels that covers the ``cells``, and no cell with another entry in ``texts``."""
+    excluded_cells = [set(cell) for cell, text in texts.items() if text != texts[cells[0]]]
     parts: list[_Cell] = []
-    for cell in chosen:
+    for cell in cells:
         if not any(set(part) <= set(cell) for part in parts):
             subsets = (part for count in range(1, len(cell)) for part in combinations(cell, count))
-            parts.append(next((part for part in subsets if not any(set(part) <= rival for rival in rivals)), cell))
+            parts.append(
+                next(
+                    (
+                        part
+                        for part in subsets
+                        if not any(set(part) <= excluded_cell for excluded_cell in excluded_cells)
+                    ),
+                    cell,
+                )
+            )
     return _OR.join(" and ".join(f"{name}={value}" for name, value in part) for part in parts)

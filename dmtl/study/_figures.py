@@ -39,19 +39,19 @@ if TYPE_CHECKING:
 __all__ = ["choose_width", "draw", "has_one_unit", "make_figure"]
 
 _MARKERS = "osD^vPX"
-"""Seven markers go with eight colours, so that 56 lines differ, and neighbours differ in grey as well."""
+"""Seven markers and eight colours give 56 distinct lines, and consecutive lines also differ in greyscale."""
 _PERSONALISED = " (personalised)"
 _UNIT_SETTINGS = ("data", "target", "targets", "task", "loss")
 """The settings that can change the unit of a metric."""
 _CEILING = 100
-"""Errors of more than so many times a typical one are off the scale: they would flatten all other lines."""
+"""An error that exceeds a typical one by more than this factor is off the scale, since it would flatten other lines."""
 
 
 def draw(table: Table, path: Path, columns: int, results: Sequence[Result] = ()) -> None:
-    """Draw the means with their intervals into a PDF, SVG or PNG file, as wide as so many columns of a paper.
+    """Draw the means with their intervals into a PDF, SVG or PNG file that is ``columns`` columns of a paper wide.
 
-    Columns of Byzantine ranks become curves over their share, which the ``results`` know. The caption goes into a
-    text file beside the figure.
+    If the table's columns are numbers of Byzantine ranks, the figure shows curves over the Byzantine share, which is
+    taken from ``results``. The caption goes into a text file beside the figure.
     """
     check_suffix(path)
     figure = make_figure(table, columns, results)
@@ -75,42 +75,49 @@ def make_figure(table: Table, columns: int, results: Sequence[Result] = ()) -> F
 
 
 def choose_width(table: Table) -> int:
-    """Return the columns of a paper that the figure needs: two if it has several panels."""
+    """Return the width of the figure in columns of a paper, which is two if the figure has several panels."""
     panels = {table.layout.group_of(row) for row in table.rows}
     return 2 if table.layout.columns == "byzantine" and len(panels) > 1 else 1
 
 
-def has_one_unit(metric: str, varied: Iterable[str]) -> bool:
-    """Return whether panels that differ in the ``varied`` settings can share their axis. Rates always can."""
+def has_one_unit(metric: str, varied_settings: Iterable[str]) -> bool:
+    """Return whether panels that differ in the ``varied_settings`` can share their axis. Rates always can."""
     is_rate = metric in ("test_error", "held_out_error", "accuracy", "backdoor_success", "test_auc")
-    return is_rate or not any(name.partition(".")[0] in _UNIT_SETTINGS for name in varied)
+    return is_rate or not any(name.partition(".")[0] in _UNIT_SETTINGS for name in varied_settings)
 
 
 def _compose_caption(table: Table) -> str:
     layout = table.layout
     settings = ", ".join(filter(None, (*layout.rows, layout.columns)))
-    ranks = "Worst honest rank of each run" if layout.worst_rank else "Means over honest ranks"
-    ranks += f" (the {table.scored} that are honest in all cells)" * bool(table.scored)
-    intervals = f", with 95 % intervals over {table.seeds} seeds" * (table.seeds > 1 and not compares_data(table))
-    notes = [f"The {metric_text(layout.metric)} by {settings}.", f"{ranks}{intervals}.", *describe_others(table)]
+    ranks_text = "Worst honest rank of each run" if layout.worst_rank else "Means over honest ranks"
+    ranks_text += f" (the {table.scored} that are honest in all cells)" * bool(table.scored)
+    intervals_text = f", with 95 % intervals over {table.seeds} seeds" * (table.seeds > 1 and not compares_data(table))
+    notes = [
+        f"The {metric_text(layout.metric)} by {settings}.",
+        f"{ranks_text}{intervals_text}.",
+        *describe_others(table),
+    ]
     if compares_data(table):
         notes.append("A bar joins mean places whose difference may be chance (Nemenyi's test).")
     if any(cell.beyond for cell in table.cells.values()):
         notes.append(f"Ringed: {BEYOND}.")
     names = {position: " ".join(filter(None, (*position[0], position[1]))) for position in table.cells}
-    if unconverged := [names[position] for position, cell in table.cells.items() if cell.unconverged]:
+    if unconverged_cells := [names[position] for position, cell in table.cells.items() if cell.unconverged]:
         notes.append(
-            f"{UNCONVERGED.capitalize()}: {'all' if len(unconverged) == len(names) else ', '.join(unconverged)}."
+            f"{UNCONVERGED.capitalize()}: "
+            f"{'all' if len(unconverged_cells) == len(names) else ', '.join(unconverged_cells)}."
         )
-    if own := [f"{names[key]} [{number(cell.own)}]" for key, cell in table.cells.items() if cell.own is not None]:
-        notes.append(f"{PERSONALISED.capitalize()}: {', '.join(own)}.")
-    incomplete = [
+    if personalised_names := [
+        f"{names[key]} [{number(cell.own)}]" for key, cell in table.cells.items() if cell.own is not None
+    ]:
+        notes.append(f"{PERSONALISED.capitalize()}: {', '.join(personalised_names)}.")
+    incomplete_names = [
         f"{names[position]} ({shortfall})"
         for position, cell in table.cells.items()
         if (shortfall := describe_shortfall(cell, table.seeds))
     ]
-    if incomplete:
-        notes.append(f"Incomplete: {list_some(incomplete, 12)}.")
+    if incomplete_names:
+        notes.append(f"Incomplete: {list_some(incomplete_names, 12)}.")
     return " ".join(notes)
 
 
@@ -119,9 +126,9 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
     layout = table.layout
     names = layout.group_of(layout.rows)
     panels = [*dict.fromkeys(map(layout.group_of, table.rows))]
-    personalised = {_name_line(layout.rows, row) for row in _list_personalised(table)}
+    personalised_lines = {_name_line(layout.rows, row) for row in _list_personalised(table)}
     labels = {row: _name_line(layout.rows, row) for row in table.rows}
-    labels = {row: label + _PERSONALISED * (label in personalised) for row, label in labels.items()}
+    labels = {row: label + _PERSONALISED * (label in personalised_lines) for row, label in labels.items()}
     lines = [label for label in dict.fromkeys(labels.values()) if label != ALONE]
     titles = [
         ", ".join(value if name == "topology" else f"{name} {value}" for name, value in zip(names, panel, strict=True))
@@ -134,20 +141,20 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
         settings = dict(zip(names, panel, strict=True))
         shares = _find_shares(results, settings)
         for row in (row for row in table.rows if layout.group_of(row) == panel):
-            cells = {one: table.cells[row, one] for one in shares if (row, one) in table.cells}
-            points = [(shares[one], cell.mean, cell.spread, cell.beyond) for one, cell in cells.items()]
+            cells = {column: table.cells[row, column] for column in shares if (row, column) in table.cells}
+            points = [(shares[column], cell.mean, cell.spread, cell.beyond) for column, cell in cells.items()]
             _draw_line(axes, np.array(sorted(points)).reshape(-1, 4), ceiling, labels[row], lines)
         axes.set_xlabel("Byzantine ranks, %")
         axes.spines[["top", "right"]].set_visible(False)
         axes.grid(alpha=0.3, linewidth=0.5)
-    shown = means[means < ceiling]
+    visible_means = means[means < ceiling]
     for axes in figure.axes:
         if layout.against:
             axes.axhline(0, color="black", linewidth=0.8)
-        elif len(shown) and 0 < 5 * shown.min() < shown.max():
-            set_log_scale(axes, shown.max() / shown.min())
-            axes.set_ylim(shown.min() / 1.3, shown.max() * 1.5)  # An interval may reach zero.
-        elif len(shown) and not any(cell.mean < 0 for cell in table.cells.values()):
+        elif len(visible_means) and 0 < 5 * visible_means.min() < visible_means.max():
+            set_log_scale(axes, visible_means.max() / visible_means.min())
+            axes.set_ylim(visible_means.min() / 1.3, visible_means.max() * 1.5)  # An interval may reach zero.
+        elif len(visible_means) and not any(cell.mean < 0 for cell in table.cells.values()):
             axes.set_ylim(bottom=max(0, axes.get_ylim()[0]))
         if (position := axes.get_subplotspec()) and position.is_first_col():
             axes.set_ylabel(_name_metric(table))
@@ -156,19 +163,26 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
 
 
 def _list_personalised(table: Table) -> set[Row]:
-    """Return the rows in which all cells with a figure are personalised. The caption names single cells."""
-    plain = {row for (row, _), cell in table.cells.items() if cell.own is None and np.isfinite(cell.mean)}
-    return {row for (row, _), cell in table.cells.items() if cell.own is not None} - plain
+    """Return the rows in which all cells with a finite mean are personalised. The caption names single such cells."""
+    unpersonalised_rows = {row for (row, _), cell in table.cells.items() if cell.own is None and np.isfinite(cell.mean)}
+    return {row for (row, _), cell in table.cells.items() if cell.own is not None} - unpersonalised_rows
 
 
 def _find_ceiling(table: Table) -> float:
-    """Return the size above which a mean is off the scale."""
-    sizes = [abs(cell.mean) for cell in table.cells.values() if 0 < abs(cell.mean) < np.inf]
-    return _CEILING * float(np.quantile(sizes, 0.25, method="lower")) if sizes and not table.layout.against else np.inf
+    """Return the absolute value above which a mean is off the scale."""
+    magnitudes = [abs(cell.mean) for cell in table.cells.values() if 0 < abs(cell.mean) < np.inf]
+    return (
+        _CEILING * float(np.quantile(magnitudes, 0.25, method="lower"))
+        if magnitudes and not table.layout.against
+        else np.inf
+    )
 
 
 def _find_shares(results: Sequence[Result], panel: Mapping[str, str]) -> dict[str, float]:
-    """Return the percentage of each column's Byzantine ranks; runs with the attack 'none' have none, and do not say."""
+    """Return the percentage of Byzantine ranks for each column of a panel.
+
+    Runs with the attack 'none' have no Byzantine ranks, so the largest percentage over all attacks is taken.
+    """
     settings = {(name, value) for name, value in panel.items() if name not in ("attack", "poison")}
     shares: dict[str, float] = {}
     for result in results:
@@ -179,13 +193,17 @@ def _find_shares(results: Sequence[Result], panel: Mapping[str, str]) -> dict[st
 
 
 def _name_line(names: Row, row: Row) -> str:
-    """Return the algorithm of a row and its screen, if it has one; or all its values if it has neither."""
+    """Return the label of a row's line, which is its algorithm and its screen, or all its values if it has neither."""
     method = [value for name, value in zip(names, row, strict=True) if name in METHOD] or row
     return " + ".join(value for value in method if value not in ("", "average")) or "no screen"
 
 
 def _draw_line(axes: Axes, points: NDArray[np.float64], ceiling: float, label: str, labels: Sequence[str]) -> None:
-    """Draw ``points`` (share, mean, spread, ring) of a line; those above the ``ceiling`` become marks at the top."""
+    """Draw one line. Points above the ``ceiling`` become marks at the top edge.
+
+    Each row of ``points`` has the Byzantine share, the mean, half its interval, and a flag for the ring that marks a
+    cell beyond the guarantee.
+    """
     shares, means, spreads, rings = points.T
     if label == ALONE:
         axes.plot(shares, means, **ALONE_LINE)
@@ -195,16 +213,22 @@ def _draw_line(axes: Axes, points: NDArray[np.float64], ceiling: float, label: s
     colour = COLOURS[index % len(COLOURS)]
     # The lines are moved apart a little, so that no interval hides another.
     shares = shares + 0.05 * max(shares, default=0) * (index - (len(labels) - 1) / 2) / len(labels)
-    beyond = np.isinf(means) | (np.abs(means) > ceiling)
-    means = np.where(beyond, np.nan, means)
+    is_off_scale = np.isinf(means) | (np.abs(means) > ceiling)
+    means = np.where(is_off_scale, np.nan, means)
     marker = _MARKERS[index % len(_MARKERS)]
     axes.plot(shares, means, color=colour, marker=marker, linewidth=1.3, markersize=3.5, label=literal(label))
     axes.vlines(shares, means - spreads, means + spreads, color=colour, linewidth=0.8)
     draw_rings(axes, shares[rings > 0], means[rings > 0], colour)
-    if beyond.any():
-        edge: dict[str, Any] = {"transform": axes.get_xaxis_transform(), "clip_on": False}
-        axes.plot(shares[beyond], np.ones(beyond.sum()), "x", color=colour, markersize=4, **edge)
-        draw_rings(axes, shares[beyond & (rings > 0)], np.ones(beyond.sum())[rings[beyond] > 0], colour, **edge)
+    if is_off_scale.any():
+        edge_style: dict[str, Any] = {"transform": axes.get_xaxis_transform(), "clip_on": False}
+        axes.plot(shares[is_off_scale], np.ones(is_off_scale.sum()), "x", color=colour, markersize=4, **edge_style)
+        draw_rings(
+            axes,
+            shares[is_off_scale & (rings > 0)],
+            np.ones(is_off_scale.sum())[rings[is_off_scale] > 0],
+            colour,
+            **edge_style,
+        )
         axes.plot([], [], "x", color="0.3", markersize=4, label=OFF_SCALE)
 
 
@@ -219,28 +243,28 @@ def _draw_points(table: Table, width: float) -> Figure:
         means, spreads = np.array([cell[:2] for cell in cells], float).T
         heights = np.arange(len(table.rows)) + step * (index - (len(table.columns) - 1) / 2)
         colour = COLOURS[index % len(COLOURS)]
-        is_off = np.isinf(means) | (np.abs(means) > ceiling)
-        means[is_off] = np.nan
-        look: dict[str, Any] = {"fmt": _MARKERS[index % len(_MARKERS)], "color": colour, "markersize": 3}
-        axes.errorbar(means, heights, xerr=np.nan_to_num(spreads), label=literal(column) or None, linewidth=1, **look)
+        is_off_scale = np.isinf(means) | (np.abs(means) > ceiling)
+        means[is_off_scale] = np.nan
+        style: dict[str, Any] = {"fmt": _MARKERS[index % len(_MARKERS)], "color": colour, "markersize": 3}
+        axes.errorbar(means, heights, xerr=np.nan_to_num(spreads), label=literal(column) or None, linewidth=1, **style)
         rings = np.array([cell.beyond for cell in cells])
         draw_rings(axes, means[rings], heights[rings], colour)
-        edge: dict[str, Any] = {"transform": axes.get_yaxis_transform(), "color": colour}
-        for cell, height, is_hidden in zip(cells, heights, is_off, strict=True):
+        edge_style: dict[str, Any] = {"transform": axes.get_yaxis_transform(), "color": colour}
+        for cell, height, is_hidden in zip(cells, heights, is_off_scale, strict=True):
             value = "diverged" if np.isinf(cell.mean) else f"{number(cell.mean)} →"
             if note := value if is_hidden else describe_shortfall(cell, table.seeds):
-                axes.text(0.99, height, note, ha="right", va="center", fontsize=6, **edge)
-    shown = [cell.mean for cell in table.cells.values() if abs(cell.mean) < ceiling]
-    if shown and 0 < 5 * min(shown) < max(shown):
-        set_log_scale(axes, max(shown) / min(shown), "x")
-        axes.set_xlim(min(shown) / 1.3, max(shown) * 1.5)
-    elif shown and min(shown) >= 0 and not table.layout.against:
+                axes.text(0.99, height, note, ha="right", va="center", fontsize=6, **edge_style)
+    visible_means = [cell.mean for cell in table.cells.values() if abs(cell.mean) < ceiling]
+    if visible_means and 0 < 5 * min(visible_means) < max(visible_means):
+        set_log_scale(axes, max(visible_means) / min(visible_means), "x")
+        axes.set_xlim(min(visible_means) / 1.3, max(visible_means) * 1.5)
+    elif visible_means and min(visible_means) >= 0 and not table.layout.against:
         axes.set_xlim(left=max(0, axes.get_xlim()[0]))
     for index in range(0, len(table.rows), 2):
         axes.axhspan(index - 0.5, index + 0.5, color="0.95", zorder=0, linewidth=0)
-    personalised = _list_personalised(table)
+    personalised_rows = _list_personalised(table)
     labels = [
-        shorten(", ".join(filter(None, row)), int(9 * width)) + _PERSONALISED * (row in personalised)
+        shorten(", ".join(filter(None, row)), int(9 * width)) + _PERSONALISED * (row in personalised_rows)
         for row in table.rows
     ]
     axes.set_yticks(range(len(labels)), [*map(literal, labels)])
@@ -256,7 +280,7 @@ def _name_metric(table: Table) -> str:
 
 
 def _draw_places(table: Table, width: float) -> Figure:
-    """Draw the mean places over data sets; a bar joins those whose difference may be chance."""
+    """Draw the mean place of each row over the data sets. A bar joins rows that do not differ significantly."""
     ranking = places(table)
     names = list(ranking.mean)
     means = list(ranking.mean.values())
@@ -274,8 +298,8 @@ def _draw_places(table: Table, width: float) -> Figure:
         if any(cell.beyond and ", ".join(row) == name for (row, _), cell in table.cells.items()):
             draw_rings(axes, [mean], [index + 1])
         axes.annotate(f" {literal(name)} {mean:.2f}", (mean, index + 1), va="center", fontsize=7)
-    for above, (first, last) in enumerate(groups):
-        axes.plot([means[first], means[last]], [-0.5 - 0.5 * above] * 2, color="black", linewidth=2.5)
+    for bar_index, (first, last) in enumerate(groups):
+        axes.plot([means[first], means[last]], [-0.5 - 0.5 * bar_index] * 2, color="black", linewidth=2.5)
     axes.set(xlabel=f"mean place by {literal(table.layout.metric)}", yticks=[], xlim=(0.8, len(names) + 1.5))
     axes.set_ylim(len(names) + 0.7, -0.7 - 0.5 * len(groups))
     axes.spines[["left", "right", "top"]].set_visible(False)

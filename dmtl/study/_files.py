@@ -1,4 +1,4 @@
-"""The contents of all files that a run reads, so that a study notices when one of them changes."""
+"""Digests of all files that a run reads, so that a study notices when one of them changes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ __all__ = ["hash_files"]
 
 _PLACEHOLDER = re.compile(r"\{(?:task|rank|host)\}")
 _IMPORT_PATH = re.compile(r"(?:^|[=,(\"'])([^=,()\"':]+):[A-Za-z_]")
-"""Finds FILE.py or package.module, also of a component that is a setting of another."""
+"""The pattern that finds FILE.py or package.module in a spec, also where one component is a setting of another."""
 
 
 def hash_files(settings: Mapping[str, Any]) -> bytes:
@@ -40,7 +40,7 @@ def hash_files(settings: Mapping[str, Any]) -> bytes:
 
 
 def _hash_path(path: str) -> bytes:
-    """Return a digest of a file, or of the names and contents in a folder or pattern; nothing if there are none."""
+    """Return a digest of a file, or of the names and contents in a folder or pattern; it is empty without a match."""
     path = expanduser(path)
     if isfile(path):
         return _hash_file(path)
@@ -64,7 +64,7 @@ def _hash_file(path: str) -> bytes:
     try:
         status = Path(path).stat()
         return _read_digest(path, (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
-    except OSError:  # The run says so, if it needs the file.
+    except OSError:  # The run reports the error if it needs the file.
         return b""
 
 
@@ -76,6 +76,7 @@ def _read_digest(path: str, version: tuple[int, ...]) -> bytes:
 
 
 def _list_texts(value: Any) -> Iterator[str]:
+    """Yield all strings in a value of nested mappings, lists and tuples."""
     if isinstance(value, str):
         yield value
     elif isinstance(value, Mapping | list | tuple):
@@ -88,20 +89,21 @@ def _collect_module(module: str, sources: set[Path]) -> None:
     if module.endswith(".py"):
         _collect_imports(Path(module), Path(module).parent, sources)
         return
-    top = module.partition(".")[0]
-    spec = PathFinder.find_spec(top, [*sys.path, str(Path.cwd())]) if top.isidentifier() else None
+    package_name = module.partition(".")[0]
+    spec = PathFinder.find_spec(package_name, [*sys.path, str(Path.cwd())]) if package_name.isidentifier() else None
     if spec and (location := next(iter(spec.submodule_search_locations or ()), spec.origin)):
-        _collect_package(top, Path(location).parent, sources)
+        _collect_package(package_name, Path(location).parent, sources)
 
 
 def _collect_package(name: str, root: Path, sources: set[Path]) -> None:
+    """Add the files of a top-level module or package in ``root`` to ``sources``, unless it is dmtl itself."""
     if name != "dmtl":
         for file in (root / f"{name}.py", *(root / name).rglob("*.py")):
             _collect_imports(file, root, sources)
 
 
 def _collect_imports(file: Path, root: Path, sources: set[Path]) -> None:
-    """Add a file to ``sources``, and what it imports from ``root``, unless that is a folder of installed libraries."""
+    """Add a file and its imports from ``root`` to ``sources``. Imports of installed libraries are not followed."""
     if file in sources or not isfile(file):
         return
     sources.add(file)
@@ -109,7 +111,7 @@ def _collect_imports(file: Path, root: Path, sources: set[Path]) -> None:
         return
     try:
         tree = ast.parse(file.read_bytes())
-    except (OSError, SyntaxError, ValueError):  # The run says what is wrong with it.
+    except (OSError, SyntaxError, ValueError):  # The run reports the error in the file.
         return
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):

@@ -1,4 +1,4 @@
-"""The stars of a study that began before format 5, which keeps the table that its release showed."""
+"""Significance stars for a study that began before format 5, so that it keeps the table that its release showed."""
 
 from __future__ import annotations
 
@@ -33,10 +33,14 @@ def restore_former_stars(table: Table, results: Sequence[Result]) -> Table:
         positions = [position for position in errors if position[1] == column and np.isfinite(cells[position].mean)]
         if len(positions) < 2:
             continue
-        best, *rivals = sorted(positions, key=lambda position: sign * cells[position].mean)
-        chances = []
-        for rival in rivals:
-            differences = [error - errors[best][pair] for pair, error in errors[rival].items() if pair in errors[best]]
-            chances.append(wilcoxon(differences, alternative="greater").pvalue if any(differences) else 1.0)
-        cells[best] = cells[best]._replace(best=pass_holm(chances))
+        best_position, *rival_positions = sorted(positions, key=lambda position: sign * cells[position].mean)
+        p_values = []
+        for rival in rival_positions:
+            differences = [
+                error - errors[best_position][pair]
+                for pair, error in errors[rival].items()
+                if pair in errors[best_position]
+            ]
+            p_values.append(wilcoxon(differences, alternative="greater").pvalue if any(differences) else 1.0)
+        cells[best_position] = cells[best_position]._replace(best=pass_holm(p_values))
     return table._replace(cells=cells, has_former_stars=True)

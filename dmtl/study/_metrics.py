@@ -1,4 +1,4 @@
-"""What a study measures at the end of a run, beside the metrics of the tasks: the figures of the run's report."""
+"""The metrics that a study adds to those of the tasks at the end of a run. The report of a run has the same ones."""
 
 from __future__ import annotations
 
@@ -23,38 +23,38 @@ __all__ = ["AUC", "METRIC_SYNONYMS", "hash_graph", "measure_minority_share", "me
 
 AUC = "test_auc"
 METRIC_SYNONYMS = {"auc": AUC, "log_loss": "test_loss", "calibration_error": "test_calibration_error"}
-"""The stored name for each other name that the report of a run has."""
+"""The stored name of each metric that has another name in the report of a run."""
 
 
 def measure_ranks(
-    plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], observed: Mapping[int, Mapping[str, Any]]
+    plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState], observations: Mapping[int, Mapping[str, Any]]
 ) -> dict[int, dict[str, float]]:
-    """Return further metrics by rank, from the final states and from what ``recorder.observe`` has seen in them.
+    """Return further metrics for each rank, from the final states and their observations by ``recorder.observe``.
 
     A rank has an AUC if it predicts probabilities or margins, and its test rows have several classes. The calibration
     error, the consensus error, the disagreement and the trust belong to the whole run; each honest rank repeats them.
     """
-    final = {}
-    unpersonalised = {}
+    final_scores = {}
+    unpersonalised_scores = {}
     for node, state in zip(nodes, states, strict=True):
         method = node.algorithm
-        final[node.view.rank] = _score_model(plan, node.task, method, state.model)
+        final_scores[node.view.rank] = _score_model(plan, node.task, method, state.model)
         if isinstance(method, Personalised) and state.model.is_finished:
-            unpersonalised[node.view.rank] = _score_model(plan, node.task, method.inner, state.model.inner)
-    metrics: dict[int, dict[str, float]] = {rank: {} for rank in final}
-    _add_class_scores(metrics, final, plan, "")
-    _add_class_scores(metrics, unpersonalised, plan, "method_")
+            unpersonalised_scores[node.view.rank] = _score_model(plan, node.task, method.inner, state.model.inner)
+    metrics: dict[int, dict[str, float]] = {rank: {} for rank in final_scores}
+    _add_class_scores(metrics, final_scores, plan, "")
+    _add_class_scores(metrics, unpersonalised_scores, plan, "method_")
     has_messages = any(node.message_shape[0] for node in nodes)
-    honest = [state for state in states if state.view.rank not in plan.byzantine]
+    honest_states = [state for state in states if state.view.rank not in plan.byzantine]
     with np.errstate(all="ignore"):  # A model under attack may overflow.
-        common = _measure_consensus(honest) | _measure_links(plan, observed if has_messages else {})
-    for state in honest:
-        metrics[state.view.rank] |= common
+        run_metrics = _measure_consensus(honest_states) | _measure_links(plan, observations if has_messages else {})
+    for state in honest_states:
+        metrics[state.view.rank] |= run_metrics
     return metrics
 
 
 def _score_model(plan: Plan, task: Task, method: Algorithm[Any], state: Any) -> ClassScores | None:
-    """Return the scores on the test rows. Of those of a support vector machine, only the AUC has a meaning."""
+    """Return the classification scores on the test rows. For a support vector machine only the AUC is meaningful."""
     if not (isinstance(task, HingeTask) and len(task.parts.test.y)):
         return score_test_rows(plan, task, method, state)
     test = task.parts.test
@@ -70,43 +70,48 @@ def _score_model(plan: Plan, task: Task, method: Algorithm[Any], state: Any) -> 
 def _add_class_scores(
     metrics: Mapping[int, dict[str, float]], scores: Mapping[int, ClassScores | None], plan: Plan, prefix: str
 ) -> None:
-    parts = [own.calibration for rank, own in scores.items() if own and rank not in plan.byzantine]
+    """Add each rank's AUC, and the pooled calibration error of the honest ranks, to ``metrics`` under a ``prefix``."""
+    calibrations = [
+        rank_scores.calibration for rank, rank_scores in scores.items() if rank_scores and rank not in plan.byzantine
+    ]
     has_probabilities = (plan.config.task or {}).get("name") in PROBABILISTIC_LOSSES
-    error = pool_calibration(parts).error if parts and has_probabilities else None
-    for rank, own in scores.items():
-        if own and own.auc is not None:
-            metrics[rank][prefix + AUC] = own.auc
+    error = pool_calibration(calibrations).error if calibrations and has_probabilities else None
+    for rank, rank_scores in scores.items():
+        if rank_scores and rank_scores.auc is not None:
+            metrics[rank][prefix + AUC] = rank_scores.auc
         if error is not None and rank not in plan.byzantine:
             metrics[rank][f"{prefix}test_calibration_error"] = error
 
 
 def _measure_consensus(states: Sequence[NodeState]) -> dict[str, float]:
-    """Return the root mean square distance of the models from their mean, if they have one size."""
+    """Return the root mean square distance of the models from their mean, if all models have the same shape."""
     if len({state.x.shape for state in states}) != 1:
         return {}
     centre = sum(np.asarray(state.x, float) for state in states) / len(states)
     return {"consensus_error": float(np.sqrt(np.mean([np.sum((state.x - centre) ** 2) for state in states])))}
 
 
-def _measure_links(plan: Plan, observed: Mapping[int, Mapping[str, Any]]) -> dict[str, float]:
+def _measure_links(plan: Plan, observations: Mapping[int, Mapping[str, Any]]) -> dict[str, float]:
     """Return the mean trust in honest and in Byzantine neighbours, and the distance between honest messages."""
     values: dict[str, list[float]] = {"trust_honest": [], "trust_byzantine": [], "disagreement": []}
-    for rank, seen in observed.items():
-        if rank in plan.byzantine or not len(seen.get("status", ())):
+    for rank, observation in observations.items():
+        if rank in plan.byzantine or not len(observation.get("status", ())):
             continue
         sources = plan.topology.sources(rank)
-        for source, trust in zip(sources, seen["trust"], strict=False):
+        for source, trust in zip(sources, observation["trust"], strict=False):
             values["trust_byzantine" if source in plan.byzantine else "trust_honest"].append(trust)
-        for source, age, distance in zip(sources, seen["age"], seen["distance"], strict=False):
+        for source, age, distance in zip(sources, observation["age"], observation["distance"], strict=False):
             if source not in plan.byzantine and age >= 0 and distance is not None:
                 values["disagreement"].append(np.square(distance))
-    finite = {name: [value for value in np.array(own, float) if np.isfinite(value)] for name, own in values.items()}
-    means = {name: float(np.mean(own)) for name, own in finite.items() if own}
+    finite_values = {
+        name: [value for value in np.array(samples, float) if np.isfinite(value)] for name, samples in values.items()
+    }
+    means = {name: float(np.mean(samples)) for name, samples in finite_values.items() if samples}
     return {name: mean**0.5 if name == "disagreement" else mean for name, mean in means.items()}
 
 
 def measure_minority_share(plan: Plan, nodes: Sequence[Node]) -> float | None:
-    """Return the share of all test rows that lie outside the most frequent class; None unless targets are classes."""
+    """Return the share of all test rows outside the most frequent class, or None if the targets are not classes."""
     counts = Counter[int]()
     for node in nodes if plan.pool.classes else ():
         if isinstance(node.task, RowTask):

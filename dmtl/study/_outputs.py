@@ -1,4 +1,4 @@
-"""What a study shows of its runs: the default table, its files, and the warnings of the runs."""
+"""The output of a study, which consists of the default table, its files, and the warnings of the runs."""
 
 from __future__ import annotations
 
@@ -34,25 +34,28 @@ _SHOWN_IN_TABLE = (Kind.FORCED, Kind.UNBOUNDED, Kind.VOID_BOUND, Kind.DEGENERATE
 
 
 def write_outputs(
-    folder: Path, grid: Grid, done: Mapping[str, Done], has_paper: bool = True
+    folder: Path, grid: Grid, finished_runs: Mapping[str, Done], has_paper: bool = True
 ) -> tuple[Table | None, list[str]]:
     """Write the files of a finished study, and return its table and the warnings for the user.
 
-    With ``has_paper``, a study of defences also gets its table as CSV and LaTeX, and one over Byzantine ranks its
-    figure. There is no table if the runs have no common metric. Raises DmtlError if no run has results.
+    With ``has_paper``, a study of defences also gets its table as CSV and LaTeX, and a figure if it varies the number
+    of Byzantine ranks. There is no table if the runs have no common metric. Raises DmtlError if no run has results.
     """
-    _write_results(folder / RESULTS, grid, done)
-    number = read_format(folder)
-    results = grid.list_results(done)
+    _write_results(folder / RESULTS, grid, finished_runs)
+    format_version = read_format(folder)
+    results = grid.list_results(finished_runs)
     try:
-        table = make_table(grid, results, Layout(()), number)
+        table = make_table(grid, results, Layout(()), format_version)
     except ConfigError as error:  # The report lets the user choose a metric.
-        return None, [f"there is no common table: {error}", *list_warnings(grid, done.values(), number, True)]
-    all_warnings = list_warnings(grid, done.values(), number, is_complete=True)
+        return None, [
+            f"there is no common table: {error}",
+            *list_warnings(grid, finished_runs.values(), format_version, True),
+        ]
+    all_warnings = list_warnings(grid, finished_runs.values(), format_version, is_complete=True)
     notes = [*list_legend(table), *(f"Warning: {text}" for text in all_warnings)]
     _write_text(folder / NOTES, "".join(f"{visible(note)}\n" for note in notes))
     table = table._replace(notes_file=str(folder / NOTES))
-    warnings = list_warnings(grid, done.values(), number)
+    warnings = list_warnings(grid, finished_runs.values(), format_version)
     if has_paper and grid.references:
         _write_text(folder / "table.csv", formatted(table, "csv"))
         _write_text(folder / "table.tex", formatted(table, "latex"))
@@ -68,21 +71,25 @@ def write_outputs(
 
 
 def find_notes(folder: Path) -> str:
-    """Return the path of a study's notes; empty if it is unfinished, or an earlier release has finished it."""
+    """Return the path of a study's notes, or an empty string if it is unfinished or an earlier release finished it."""
     return str(folder / NOTES) if (folder / NOTES).is_file() else ""
 
 
-def make_table(grid: Grid, results: Sequence[Result], layout: Layout, number: int) -> Table:
-    """Return the table of a study that began in the format ``number``, with defaults for an open layout."""
+def make_table(grid: Grid, results: Sequence[Result], layout: Layout, format_version: int) -> Table:
+    """Return the table of a study that began in the format ``format_version``. Defaults complete the ``layout``."""
     if layout.metric == "accuracy":
-        results = [one._replace(ranks=_add_accuracy(one.ranks), alone=_add_accuracy(one.alone)) for one in results]
-    table = summarise(results, grid.over, _choose_layout(grid, layout), number >= FIRST_FORMAT_WITH_MATCHED_CELLS)
+        results = [
+            result._replace(ranks=_add_accuracy(result.ranks), alone=_add_accuracy(result.alone)) for result in results
+        ]
+    table = summarise(
+        results, grid.over, _choose_layout(grid, layout), format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS
+    )
     table = table._replace(notes=[*(Note(text, is_essential=False) for text in grid.notes), *table.notes])
-    return restore_former_stars(table, results) if number < FIRST_FORMAT_WITH_T_TESTS else table
+    return restore_former_stars(table, results) if format_version < FIRST_FORMAT_WITH_T_TESTS else table
 
 
 def describe_failures(reasons: Iterable[str], failure: str = "failed") -> list[str]:
-    """Return the reasons why runs have no results, each kind once."""
+    """Return a sentence for each distinct reason why runs have no results."""
     return [
         f"{runs} diverged{example}: {reason.removeprefix('diverged: ')}"
         if find_kind(reason) == Kind.DIVERGED
@@ -91,8 +98,11 @@ def describe_failures(reasons: Iterable[str], failure: str = "failed") -> list[s
     ]
 
 
-def list_warnings(grid: Grid, runs: Iterable[Done], number: int, is_complete: bool = False) -> list[str]:
-    """Return each kind of warning once, with the number of its runs; those in the table only if ``is_complete``."""
+def list_warnings(grid: Grid, runs: Iterable[Done], format_version: int, is_complete: bool = False) -> list[str]:
+    """Return each kind of warning once, with the number of its runs.
+
+    Warnings that the table already shows are included only with ``is_complete``.
+    """
     texts = [
         text
         for run in runs
@@ -102,7 +112,7 @@ def list_warnings(grid: Grid, runs: Iterable[Done], number: int, is_complete: bo
     warnings = [f"in {count}{example}: {text}" for count, example, text in _group(texts)]
     methods = [split_pair(value)[0] for value in grid.over.get("algorithm", ())]
     has_several_cells = len(set(methods)) < len(methods) or grid.over.keys() - {"algorithm", "data"}
-    if has_several_cells and number < FIRST_FORMAT_WITH_MATCHED_CELLS:
+    if has_several_cells and format_version < FIRST_FORMAT_WITH_MATCHED_CELLS:
         warnings.append(
             "an earlier release began this study, so its cells may differ in their solver, rounds and scored "
             "ranks without saying so. Repeat it with another --out."
@@ -111,52 +121,62 @@ def list_warnings(grid: Grid, runs: Iterable[Done], number: int, is_complete: bo
 
 
 def _group(sentences: Iterable[str]) -> Iterator[tuple[str, str, str]]:
-    """Yield "N runs", ", for example" if they differ, and the first of the sentences that differ only in numbers."""
-    kinds: dict[str, list[str]] = {}
+    """Group the sentences that differ only in their numbers, and yield three texts for each group.
+
+    These are the count as "N runs", the words ", for example" unless all its sentences are equal, and its first
+    sentence.
+    """
+    groups: dict[str, list[str]] = {}
     for sentence in sentences:
-        kinds.setdefault(re.sub(r"\d[\d.e+-]*", "", sentence), []).append(sentence)
-    for alike in kinds.values():
-        yield f"{len(alike)} run{'s' * (len(alike) > 1)}", ", for example" * (len(set(alike)) > 1), alike[0]
+        groups.setdefault(re.sub(r"\d[\d.e+-]*", "", sentence), []).append(sentence)
+    for group in groups.values():
+        yield f"{len(group)} run{'s' * (len(group) > 1)}", ", for example" * (len(set(group)) > 1), group[0]
 
 
 def _add_accuracy(ranks: Ranks) -> Ranks:
-    def derive(metrics: Mapping[str, float | None]) -> dict[str, float]:
+    """Return the metrics of the ranks with the accuracy added, which is one minus the test error."""
+
+    def compute_accuracies(metrics: Mapping[str, float | None]) -> dict[str, float]:
         errors = {prefix: metrics.get(f"{prefix}test_error") for prefix in ("", OWN)}
         return {f"{prefix}accuracy": 1 - error for prefix, error in errors.items() if error is not None}
 
-    return {rank: {**metrics, **derive(metrics)} for rank, metrics in ranks.items()}
+    return {rank: {**metrics, **compute_accuracies(metrics)} for rank, metrics in ranks.items()}
 
 
-def _choose_layout(grid: Grid, given: Layout) -> Layout:
-    """Fill in the rows and the columns that the user has left open.
+def _choose_layout(grid: Grid, layout: Layout) -> Layout:
+    """Return the layout with defaults for the rows and the columns that the user has not chosen.
 
-    They are the first settings that vary. A study over Byzantine ranks has a column for each number of them, shows the
-    worst attack, and has all other settings as rows, so that it averages over none. Another study of defences has a
-    column for each attack, and a row for each graph and screen.
+    The defaults are the first settings that vary. A study over Byzantine ranks has a column for each number of them,
+    shows the worst attack, and has all other settings as rows, so that it averages over none. Another study of defences
+    has a column for each attack, and a row for each graph and screen.
     """
-    named = (*given.rows, given.columns, given.worst)
-    free = [name for name in grid.over if name not in named]
-    varied = [name for name in free if len(given.where.get(name, grid.over[name])) > 1]
-    if "byzantine" in grid.over and not given.rows and given.columns in ("", "byzantine"):
-        worst = given.worst or ("attack" if "attack" in varied else "")
-        groups = [name for name in varied if name not in (*METHOD, "byzantine", worst)]
-        if rows := (*groups, *(name for name in METHOD if name in free)):
-            return given._replace(rows=rows, columns="byzantine", worst=worst)
-    threat = next((name for name in THREATS if name in varied), "")
-    if "byzantine" not in grid.over and not given.rows and (grid.references or (threat and len(varied) > 2)):
-        groups = [name for name in varied if name not in METHOD]
-        columns = given.columns or threat or next(reversed(groups), "")
-        if rows := (*(name for name in groups if name != columns), *(name for name in METHOD if name in free)):
-            return given._replace(rows=rows, columns=columns)
-    rows = given.rows or tuple((varied or free or [*grid.over])[:1])
-    columns = given.columns or next((name for name in varied if name not in rows), "")
-    return given._replace(rows=rows, columns=columns)
+    used_settings = (*layout.rows, layout.columns, layout.worst)
+    unused_settings = [name for name in grid.over if name not in used_settings]
+    varied_settings = [name for name in unused_settings if len(layout.where.get(name, grid.over[name])) > 1]
+    if "byzantine" in grid.over and not layout.rows and layout.columns in ("", "byzantine"):
+        worst_setting = layout.worst or ("attack" if "attack" in varied_settings else "")
+        groups = [name for name in varied_settings if name not in (*METHOD, "byzantine", worst_setting)]
+        if rows := (*groups, *(name for name in METHOD if name in unused_settings)):
+            return layout._replace(rows=rows, columns="byzantine", worst=worst_setting)
+    threat = next((name for name in THREATS if name in varied_settings), "")
+    if "byzantine" not in grid.over and not layout.rows and (grid.references or (threat and len(varied_settings) > 2)):
+        groups = [name for name in varied_settings if name not in METHOD]
+        columns = layout.columns or threat or next(reversed(groups), "")
+        if rows := (
+            *(name for name in groups if name != columns),
+            *(name for name in METHOD if name in unused_settings),
+        ):
+            return layout._replace(rows=rows, columns=columns)
+    rows = layout.rows or tuple((varied_settings or unused_settings or [*grid.over])[:1])
+    columns = layout.columns or next((name for name in varied_settings if name not in rows), "")
+    return layout._replace(rows=rows, columns=columns)
 
 
-def _write_results(path: Path, grid: Grid, done: Mapping[str, Done]) -> None:
-    rows = grid.list_rows(done)
+def _write_results(path: Path, grid: Grid, finished_runs: Mapping[str, Done]) -> None:
+    """Write a CSV file with a line for each run and rank. Raise DmtlError if no run has results."""
+    rows = grid.list_rows(finished_runs)
     if not rows:
-        raise DmtlError(f"no run has results. {next((run.why for run in done.values() if run.why), '')}")
+        raise DmtlError(f"no run has results. {next((run.why for run in finished_runs.values() if run.why), '')}")
     names = dict.fromkeys(name for row in rows for name in row)
     # A metric that the first run lacks still comes before the costs.
     columns = sorted(

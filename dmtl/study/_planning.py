@@ -1,4 +1,4 @@
-"""From a study to its runs: the settings of each, what all cells share, and which runs a folder still lacks.
+"""Expansion of a study into runs, with the settings of each, those that all cells share, and the runs already stored.
 
 The command line and ``dmtl.run_study`` differ only in how they read the options of one run.
 """
@@ -40,14 +40,14 @@ __all__ = [
 ]
 
 NONE = "none"
-"""the value that leaves an option out; with the attack 'none' no rank is Byzantine"""
+"""The value that leaves an option out. With the attack 'none', no rank is Byzantine."""
 _OPTIONAL = (
     *("attack", "poison", "compressor", "features", "shift", "time_varying", "private", "tune", "stop", "start_from"),
     *("link", "splits", "join", "slow", "assignments"),
 )
-"""The settings that have no other value for being left out."""
+"""The settings that are removed if their value is 'none', because they have no other value that switches them off."""
 _OPEN_BUDGET = "screens without b or f take the most Byzantine neighbours of an honest rank, if the graph allows."
-"""It stands for the sentences of the single runs about their screens."""
+"""The sentence that replaces those of the single runs about the Byzantine budget of their screens."""
 THREATS = ("attack", "poison")
 
 Reader = Callable[[dict[str, Any]], dict[str, Any]]
@@ -55,33 +55,34 @@ Reader = Callable[[dict[str, Any]], dict[str, Any]]
 
 
 class StudyPlan(NamedTuple):
-    """The runs of a study, and what planning them has shown."""
+    """The runs of a study, and the findings from planning them."""
 
     grid: Grid
     inferences: list[str]
-    """Sentences on what was made of open settings and of names from papers."""
+    """Sentences that say how unspecified settings and names from papers were resolved."""
     refusals: list[str]
-    """Why combinations of a dry study are impossible."""
+    """The reasons why combinations are impossible. They are collected only in a dry run."""
     unplanned: Mapping[str, Mapping[str, Any]]
-    """For each run that a part has not planned, the settings that are still to be checked: those of its first seed."""
+    """For each run that a partial job has not planned, the settings of its first seed, which must still be checked."""
     most_ranks: int
-    """The ranks of the largest run that was planned."""
+    """The number of ranks of the largest run that was planned."""
 
 
 def plan_study(
     study: Study,
-    number: int,
-    read: Reader,
+    format_version: int,
+    read_options: Reader,
     *,
     is_dry: bool = False,
     is_part: bool = False,
     mpi: bool = False,
     key_suffix: str = "",
 ) -> StudyPlan:
-    """Return the runs of a study in the format ``number``. A study of defences gains runs in which ranks learn alone.
+    """Return the runs of a study in the format ``format_version``.
 
-    A dry study plans every seed. A part plans combinations only as far as their references need it. Runs count as done
-    only if they were computed with the same ``key_suffix``.
+    A study of defences gains baseline runs, in which the ranks learn alone. With ``is_dry``, every seed is planned.
+    With ``is_part``, the job computes only a part of the study, and plans only the combinations that are needed to
+    define the baselines. Stored runs count as finished only if they were computed with the same ``key_suffix``.
     """
     for transport in study.over.get("transport", [study.fixed.get("transport", "auto")]):
         if transport != "auto" and (transport in ("sync", "async")) != mpi:
@@ -89,173 +90,201 @@ def plan_study(
             raise ConfigError(f"transport is {transport!r}, and a study runs sync and async with --mpi. {remedy}.")
     refusals = []
     inferences: list[str] = []
-    unplanned = {}
-    most_ranks = 1
+    unplanned_runs = {}
+    max_ranks = 1
     runs: dict[str, Mapping[str, Any]] = {}
-    chosen: dict[str, dict[str, Any]] = {}
+    labels_by_run: dict[str, dict[str, Any]] = {}
     references = {}
-    over = dict(study.over)
+    grid_values = dict(study.over)
     suffix = "-mpi" * mpi + key_suffix
-    planned = None
-    first_seed: Mapping[str, Any] = {}
+    planned_config = None
+    first_seed_config: Mapping[str, Any] = {}
     linear_plans: dict[str, Config] = {}
     has_reference = _needs_reference(study)
-    cells = list(list_settings(study, number, read, mpi, inferences))
-    matched = [raw for values, raw in cells if not values["seed"] and number >= FIRST_FORMAT_WITH_MATCHED_CELLS]
-    self_solving = [raw for raw in matched if has_own_solver(raw)]
-    solvers = choose_solvers(raw for raw in matched if raw not in self_solving)
-    scales = {"truthful_scales": True} if needs_truthful_scales(matched) else {}
+    cells = list(list_settings(study, format_version, read_options, mpi, inferences))
+    matched_configs = [
+        raw_config
+        for labels, raw_config in cells
+        if not labels["seed"] and format_version >= FIRST_FORMAT_WITH_MATCHED_CELLS
+    ]
+    own_solver_configs = [raw_config for raw_config in matched_configs if has_own_solver(raw_config)]
+    solvers = choose_solvers(raw_config for raw_config in matched_configs if raw_config not in own_solver_configs)
+    scales = {"truthful_scales": True} if needs_truthful_scales(matched_configs) else {}
     notes = describe_solvers(solvers) + [TRUTHFUL_SCALES] * bool(scales)
-    asked: dict[str, Outline] = {}
+    requested_outlines: dict[str, Outline] = {}
     outline: Outline = {}
-    shared = solvers
-    for values, given in cells:
-        if not values["seed"]:
-            shared = {} if given in self_solving else solvers
-        raw = set_solver(given, shared) | scales
-        outline = outline if values["seed"] else outline_config(load(_read_cell(study, values, read)))
-        key = key_of(raw) + suffix
-        first_seed = first_seed if values["seed"] else raw
-        data = describe_data(first_seed)
-        if is_part and (data in linear_plans or not has_reference):
-            unplanned[key] = first_seed
-            planned = linear_plans.get(data)
-        elif is_dry or not values["seed"] or not planned:
-            planned, reason = try_plan(raw, inferences)
+    shared_solvers = solvers
+    for labels, cell_config in cells:
+        if not labels["seed"]:
+            shared_solvers = {} if cell_config in own_solver_configs else solvers
+        raw_config = set_solver(cell_config, shared_solvers) | scales
+        outline = outline if labels["seed"] else outline_config(load(_read_cell(study, labels, read_options)))
+        key = key_of(raw_config) + suffix
+        first_seed_config = first_seed_config if labels["seed"] else raw_config
+        data_key = describe_data(first_seed_config)
+        if is_part and (data_key in linear_plans or not has_reference):
+            unplanned_runs[key] = first_seed_config
+            planned_config = linear_plans.get(data_key)
+        elif is_dry or not labels["seed"] or not planned_config:
+            planned_config, reason = try_plan(raw_config, inferences)
             if is_dry and reason:
                 refusals.append(reason)
                 continue
-            most_ranks = max(most_ranks, planned.ranks if planned else 1)
-            if planned and has_common_reference(planned):
-                linear_plans[data] = planned
-        name = f"{key}#{len(chosen)}" if key in runs else key
-        chosen[name] = values
-        asked[name] = outline
-        runs[key] = raw
-        if "byzantine" in over or (has_reference and "screen" not in over):
-            # The line of the method needs a name, also if the study has only one.
-            values.setdefault("algorithm", over.setdefault("algorithm", [load(raw).algorithm["name"]])[0])
-        if has_reference and planned:
-            alone = make_reference(raw, planned)
-            references[key] = key_of(alone) + suffix
-            runs[references[key]] = alone
-    grid = Grid(over, chosen, references, runs, keep_varied(asked), notes)
-    return StudyPlan(grid, inferences, refusals, unplanned, most_ranks)
+            max_ranks = max(max_ranks, planned_config.ranks if planned_config else 1)
+            if planned_config and has_common_reference(planned_config):
+                linear_plans[data_key] = planned_config
+        name = f"{key}#{len(labels_by_run)}" if key in runs else key
+        labels_by_run[name] = labels
+        requested_outlines[name] = outline
+        runs[key] = raw_config
+        if "byzantine" in grid_values or (has_reference and "screen" not in grid_values):
+            # The row of the method needs a label, even if the study has only one method.
+            labels.setdefault("algorithm", grid_values.setdefault("algorithm", [load(raw_config).algorithm["name"]])[0])
+        if has_reference and planned_config:
+            reference_config = make_reference(raw_config, planned_config)
+            references[key] = key_of(reference_config) + suffix
+            runs[references[key]] = reference_config
+    grid = Grid(grid_values, labels_by_run, references, runs, keep_varied(requested_outlines), notes)
+    return StudyPlan(grid, inferences, refusals, unplanned_runs, max_ranks)
 
 
 def _needs_reference(study: Study) -> bool:
-    """Return whether a study compares attacks or defences, and learning alone has to be added to it."""
+    """Return whether a study compares attacks or defences, and must gain a baseline in which the ranks learn alone."""
     methods = [study.get_value("algorithm", label) for label in study.over.get("algorithm", ())]
-    has_own = any(str(method).partition(":")[0] == "local" for method in methods)
-    return "byzantine" in study.over or (not has_own and not study.over.keys().isdisjoint((*THREATS, "screen")))
+    has_local_method = any(str(method).partition(":")[0] == "local" for method in methods)
+    return "byzantine" in study.over or (
+        not has_local_method and not study.over.keys().isdisjoint((*THREATS, "screen"))
+    )
 
 
 def list_settings(
-    study: Study, number: int, read: Reader, mpi: bool, inferences: list[str]
+    study: Study, format_version: int, read_options: Reader, mpi: bool, inferences: list[str]
 ) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
-    """Yield the chosen values of each run, and all its settings in the format ``number``."""
-    cells = [(values, _read_cell(study, values, read)) for values in combinations(study)]
-    for _, given in cells:
-        given["format"] = min(given.get("format", number), number)  # Further runs stay comparable with earlier ones.
-    rank_order = share_rank_order(given for values, given in cells if not values["seed"])
+    """Yield the labels of each run, including its seed, and all its settings in the format ``format_version``."""
+    cells = [(labels, _read_cell(study, labels, read_options)) for labels in combinations(study)]
+    for _, cell_config in cells:
+        # Further runs keep the format of the study, so that they stay comparable with earlier ones.
+        cell_config["format"] = min(cell_config.get("format", format_version), format_version)
+    rank_order = share_rank_order(cell_config for labels, cell_config in cells if not labels["seed"])
     if rank_order.get("rank_order") == "tasks":
         inferences.append("numbers of ranks count the tasks of the data, so that they mean the same on every graph.")
     networks = Networks()
-    for values, given in cells:
-        raw: dict[str, Any] = given | (rank_order if given.get("rank_order", "auto") == "auto" else {})
-        raw |= {"transport": "sync"} if mpi and raw.get("transport", "auto") == "auto" else {}
+    for labels, cell_config in cells:
+        raw_config: dict[str, Any] = cell_config | (
+            rank_order if cell_config.get("rank_order", "auto") == "auto" else {}
+        )
+        raw_config |= {"transport": "sync"} if mpi and raw_config.get("transport", "auto") == "auto" else {}
         # Leaving out the seeds on which a screen is overwhelmed would flatter it.
-        if raw.get("byzantine") or {"byzantine", *THREATS} & study.over.keys():
-            raw.setdefault("force", True)
-        if has_open_bound(raw):
-            raw = set_open_bounds(raw, networks.build(raw))
+        if raw_config.get("byzantine") or {"byzantine", *THREATS} & study.over.keys():
+            raw_config.setdefault("force", True)
+        if has_open_bound(raw_config):
+            raw_config = set_open_bounds(raw_config, networks.build(raw_config))
             inferences.append(_OPEN_BUDGET)
-        yield values, raw
+        yield labels, raw_config
 
 
-def _read_cell(study: Study, labels: Mapping[str, Any], read: Reader) -> dict[str, Any]:
-    """Return the configuration of one run."""
-    chosen = {name: study.get_value(name, label) for name, label in labels.items()}
-    given = {**study.fixed, **chosen}
-    omitted = {key for key, value in given.items() if isinstance(value, str) and value == NONE}
-    if "attack" in omitted or ("poison" in omitted and "attack" not in given):
+def _read_cell(study: Study, labels: Mapping[str, Any], read_options: Reader) -> dict[str, Any]:
+    """Return the raw configuration of the run that has these ``labels``."""
+    varied_options = {name: study.get_value(name, label) for name, label in labels.items()}
+    options = {**study.fixed, **varied_options}
+    omitted_keys = {key for key, value in options.items() if isinstance(value, str) and value == NONE}
+    if "attack" in omitted_keys or ("poison" in omitted_keys and "attack" not in options):
         for key in ("byzantine", "poison"):
-            given.pop(key, None)
-    if isinstance(assignment := chosen.get("assignments"), str):
-        given["assignments"] = (*study.fixed.get("assignments", ()), *[assignment] * (assignment != NONE))
-    given = {key: value for key, value in given.items() if not (key in _OPTIONAL and key in omitted)}
-    method, screen = split_pair(given["algorithm"]) if isinstance(given.get("algorithm"), str) else ("", "")
+            options.pop(key, None)
+    if isinstance(assignment := varied_options.get("assignments"), str):
+        options["assignments"] = (*study.fixed.get("assignments", ()), *[assignment] * (assignment != NONE))
+    options = {key: value for key, value in options.items() if not (key in _OPTIONAL and key in omitted_keys)}
+    method, screen = split_pair(options["algorithm"]) if isinstance(options.get("algorithm"), str) else ("", "")
     alias = look_up_alias("algorithm", method.partition(":")[0])
     if alias and alias.screen and (screen or "screen" in study.over):
         raise ConfigError(f"the algorithm {method!r} includes its screen. Compare screens with {alias.component!r}.")
     if screen:
-        if "screen" in given:
-            raise ConfigError(f"the algorithm {given['algorithm']!r} names its screen. Leave out the setting 'screen'.")
-        given |= {"algorithm": method, "screen": screen}
-    allowed = {*Config.__struct_fields__, "attack", "poison", "config", "assignments", *SHORTHANDS}
-    if wrong := next((key for key in given if key not in allowed), ""):
-        raise unknown("setting", wrong, allowed)
-    if isinstance(given.get("byzantine"), int | float):
-        given["byzantine"] = str(given["byzantine"])
-    several = {key: (given[key],) for key in ("partition", "splits", "assignments") if isinstance(given.get(key), str)}
-    return read(given | several)
+        if "screen" in options:
+            raise ConfigError(
+                f"the algorithm {options['algorithm']!r} names its screen. Leave out the setting 'screen'."
+            )
+        options |= {"algorithm": method, "screen": screen}
+    allowed_keys = {*Config.__struct_fields__, "attack", "poison", "config", "assignments", *SHORTHANDS}
+    if unknown_key := next((key for key in options if key not in allowed_keys), ""):
+        raise unknown("setting", unknown_key, allowed_keys)
+    if isinstance(options.get("byzantine"), int | float):
+        options["byzantine"] = str(options["byzantine"])
+    repeatable_options = {
+        key: (options[key],) for key in ("partition", "splits", "assignments") if isinstance(options.get(key), str)
+    }
+    return read_options(options | repeatable_options)
 
 
 def split_pair(text: str) -> tuple[str, str]:
-    """Return the method and the screen of METHOD/SCREEN; no screen if each slash belongs to a path or a setting."""
+    """Split METHOD/SCREEN into its parts. The screen is empty if every slash belongs to a path or a setting."""
     screens = {"auto", *names("screen"), *names("pre-screen")}
     for slash in re.finditer(r"/(?!t/)", text):  # A step size may be 3/t.
         method = text[: slash.start()]
         screen = text[slash.end() :]
         is_method = ":" in method or (method in names("algorithm") and not Path(text.partition(":")[0]).is_file())
-        is_own_screen = is_method and method.count("(") == method.count(")") and re.match(r"[^:,=()]+:[^\W\d]", screen)
+        is_user_screen = is_method and method.count("(") == method.count(")") and re.match(r"[^:,=()]+:[^\W\d]", screen)
         name = re.split("[:+]", screen)[0]
         is_alias = look_up_alias("screen", name) or look_up_alias("pre-screen", name)
-        if method and (name in screens or is_alias or is_own_screen):
+        if method and (name in screens or is_alias or is_user_screen):
             return method, screen
     return text, ""
 
 
-def try_plan(raw: Mapping[str, Any], inferences: list[str]) -> tuple[Config | None, str]:
-    """Return the planned settings, or else why components do not go together. Raises ConfigError for wrong input."""
+def try_plan(raw_config: Mapping[str, Any], inferences: list[str]) -> tuple[Config | None, str]:
+    """Return the planned configuration and an empty string, or None and the reason why components are incompatible.
+
+    The planner's sentences, except those on the screen, are added to ``inferences``. Raises ConfigError for invalid
+    input.
+    """
     try:
-        planned = plan(load(raw))
-        planned.node(0)
+        run_plan = plan(load(raw_config))
+        run_plan.node(0)
     except CompatibilityError as error:
         return None, str(error)
-    inferences += [sentence for sentence in planned.inferences if not sentence.startswith("the screen ")]
-    return planned.config, ""
+    inferences += [sentence for sentence in run_plan.inferences if not sentence.startswith("the screen ")]
+    return run_plan.config, ""
 
 
 def read_done(folder: Path, runs: Mapping[str, Mapping[str, Any]]) -> dict[str, Done]:
-    """Return those of the ``runs`` that a folder has, except refusals that --force now overrides.
+    """Return the stored results of the ``runs``, except refusals that --force now overrides.
 
-    Releases up to 0.8.0 stored an MPI job that could not start, with the first line of the launcher's message.
+    Releases up to 0.8.0 stored an MPI job that could not start, with the first line of the launcher's message. Such a
+    record is ignored.
     """
-    stored = {key: run for key, run in known(folder).items() if key in runs and not run.why.startswith("-----")}
-    return {key: run for key, run in stored.items() if not (runs[key].get("force") and Kind.NEEDS_FORCE in run.kinds)}
+    stored_runs = {key: run for key, run in known(folder).items() if key in runs and not run.why.startswith("-----")}
+    return {
+        key: run for key, run in stored_runs.items() if not (runs[key].get("force") and Kind.NEEDS_FORCE in run.kinds)
+    }
 
 
 def lacks_weakness(run: Done) -> bool:
-    """Return whether an earlier release has stored an attacked run without saying whether the attack was bounded."""
-    is_open = run.weakness is None or not (run.weakness or run.is_judged_whole)
-    return is_open and any(row["byzantine"] for row in run.rows)
+    """Return whether an earlier release stored an attacked run without recording whether the attack was bounded."""
+    is_unrecorded = run.weakness is None or not (run.weakness or run.is_judged_whole)
+    return is_unrecorded and any(row["byzantine"] for row in run.rows)
 
 
-def _add_weakness(done: Mapping[str, Done], key: str, raw: Mapping[str, Any]) -> Done:
+def _add_weakness(finished_runs: Mapping[str, Done], key: str, raw_config: Mapping[str, Any]) -> Done:
+    """Return a stored run with its ``weakness``, the reason why its attack was not bounded, from a new plan."""
     try:
-        return done[key]._replace(weakness=name_weakness(plan(load(raw))), is_judged_whole=True)
+        return finished_runs[key]._replace(weakness=name_weakness(plan(load(raw_config))), is_judged_whole=True)
     except CompatibilityError as error:  # This release would refuse the run.
-        return done[key]._replace(weakness=str(error))
+        return finished_runs[key]._replace(weakness=str(error))
 
 
 def judge_earlier_runs(
-    folder: Path, grid: Grid, done: Mapping[str, Done], keys: Collection[str], file_name: str
+    folder: Path, grid: Grid, finished_runs: Mapping[str, Done], keys: Collection[str], file_name: str
 ) -> dict[str, Done]:
-    """Store and return the weakness of those runs among ``keys`` for which an earlier release has recorded none."""
-    unjudged = {key: grid.settings[key] for key in keys if key in done and lacks_weakness(done[key])}
-    if not unjudged:
+    """Add the ``weakness`` to the runs among ``keys`` that an earlier release stored without it, and return them.
+
+    The updated runs are also stored in the folder.
+    """
+    pending_configs = {
+        key: grid.settings[key] for key in keys if key in finished_runs and lacks_weakness(finished_runs[key])
+    }
+    if not pending_configs:
         return {}
-    # Of two lines for a run the later counts, and this file is read last.
-    judged = compute(unjudged, folder, 1, file_name.replace("runs", "runs_judged"), partial(_add_weakness, done))
-    return {run.key: run for run in judged}
+    # If a run has two lines, the later one counts, and this file is read last.
+    updated_runs = compute(
+        pending_configs, folder, 1, file_name.replace("runs", "runs_judged"), partial(_add_weakness, finished_runs)
+    )
+    return {run.key: run for run in updated_runs}

@@ -1,4 +1,4 @@
-"""What makes the runs of a study a fair comparison: a baseline for each, and screens that are set for their attack."""
+"""Baselines of learning alone, and screen budgets that match the attack, which make a study a fair comparison."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ _COOPERATION = (
     *("byzantine", "screen", "compressor", "tune", "held_out", "private", "stop", "personalise"),
     *("time_varying", "link", "splits", "join", "slow", "pace", "max_age", "seconds", "truthful_scales"),
 )
-"""The settings that say how ranks cooperate, which the reference of learning alone does not take over."""
+"""The settings that say how ranks cooperate. The baseline of learning alone does not inherit them."""
 
 
-def make_reference(raw: Mapping[str, Any], planned: Config | None = None) -> dict[str, Any]:
-    """Return the settings with which the ranks of the run ``raw`` learn alone, on the same rows.
+def make_reference(raw_config: Mapping[str, Any], planned_config: Config | None = None) -> dict[str, Any]:
+    """Return the settings with which the ranks of the run ``raw_config`` learn alone, on the same rows.
 
-    ``planned`` is the configuration of that run's plan, with any seed; by default the run is planned here.
+    ``planned_config`` is the configuration of that run's plan, with any seed. By default the run is planned here.
     """
-    reference = {name: value for name, value in raw.items() if name not in _COOPERATION}
+    reference = {name: value for name, value in raw_config.items() if name not in _COOPERATION}
     if reference.get("transport") == "simulated-async":
         del reference["transport"]
-    config = planned or plan(load(raw)).config
+    config = planned_config or plan(load(raw_config)).config
     baseline = choose_baseline(msgspec.to_builtins(config))
     if baseline == BEST_ALONE and true_format(config) < FIRST_FORMAT_WITH_BEST_ALONE:
         # A stored study keeps its figures.
@@ -49,14 +49,17 @@ def make_reference(raw: Mapping[str, Any], planned: Config | None = None) -> dic
     return reference | baseline
 
 
-def has_open_bound(raw: Mapping[str, Any]) -> bool:
+def has_open_bound(raw_config: Mapping[str, Any]) -> bool:
     """Return whether a run has a screen or pre-screen whose number of Byzantine neighbours is not given."""
-    return any(list_open_budgets(load(raw).screen))
+    return any(list_open_budgets(load(raw_config).screen))
 
 
 def share_rank_order(cells: Iterable[Mapping[str, Any]]) -> dict[str, str]:
-    """Return the setting that gives each task one rank in all cells and their references, if they need it."""
-    configs = [load(raw) for raw in cells]
+    """Return the setting ``rank_order`` that gives each task the same rank in all cells and their baselines.
+
+    The result is empty if no such setting is needed.
+    """
+    configs = [load(raw_config) for raw_config in cells]
     orders = {choose_rank_order(config)[0] for config in configs if config.rank_order == "auto"} - {"tasks"}
     if not orders:
         return {}
@@ -65,7 +68,10 @@ def share_rank_order(cells: Iterable[Mapping[str, Any]]) -> dict[str, str]:
 
 
 class Networks:
-    """Builds the networks of a study's runs before their screens are known, and reads the data as rarely as it can."""
+    """A builder of the communication networks of a study's runs, which works before their screens are known.
+
+    It caches its results, so that the data are read as rarely as possible.
+    """
 
     def __init__(self) -> None:
         self._layouts: dict[str, tuple[int, Graph, Sites]] = {}
@@ -80,27 +86,28 @@ class Networks:
         _, graph, sites = self._lay_out(raw)
         return network_on(graph, make("topology", config.topology), config, sites)
 
-    def _lay_out(self, raw: Mapping[str, Any]) -> tuple[int, Graph, Sites]:
-        alone = {name: value for name, value in raw.items() if name not in _COOPERATION}
-        alone["algorithm"] = "local:step_size=1"
-        key = repr(alone)
+    def _lay_out(self, raw_config: Mapping[str, Any]) -> tuple[int, Graph, Sites]:
+        """Return the number of ranks, the graph and the sites of a run, from a cached plan without cooperation."""
+        local_config = {name: value for name, value in raw_config.items() if name not in _COOPERATION}
+        local_config["algorithm"] = "local:step_size=1"
+        key = repr(local_config)
         if key not in self._layouts:
-            run = plan(load(alone))
+            run = plan(load(local_config))
             sites = Sites(run.pool.labels, run.pool.positions) if run.config.partition == NATURAL else Sites()
             self._layouts[key] = run.topology.size, run.topology.given, sites
         return self._layouts[key]
 
 
-def set_open_bounds(raw: Mapping[str, Any], network: Network) -> dict[str, Any]:
-    """Return the settings with each open bound of the screen set to the most Byzantine neighbours of an honest rank.
+def set_open_bounds(raw_config: Mapping[str, Any], network: Network) -> dict[str, Any]:
+    """Return the settings with a value for each Byzantine budget of the screen that the user has not given.
 
-    The bound is at least 1. It is lower if the screen could not work with that bound on some rank's neighbours; the
-    run is then beyond the screen's guarantee.
+    The budget is the largest number of Byzantine neighbours of an honest rank, and at least 1. It is lower if the
+    screen could not work with that budget on some rank's neighbours; the run is then beyond the screen's guarantee.
     """
-    config = load(raw)
+    config = load(raw_config)
     budget = choose_budget(config.screen, network)
     chain = with_budget(config.screen, budget)
     with suppress(ConfigError):  # The budget may have no default.
         if describe_screen(make_screen(config.screen)) == describe_screen(make_screen(chain)):
-            return dict(raw)
-    return {**raw, "screen": chain}
+            return dict(raw_config)
+    return {**raw_config, "screen": chain}

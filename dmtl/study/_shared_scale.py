@@ -1,8 +1,9 @@
-"""One scale of the data for all cells.
+"""A common standardisation of the data for all cells of a study.
 
 Before round 0 an attacker claims extreme means and variances. The medians on which ranks agree then stay within the
 range of the honest ranks, but they move, and with them every ridge, step size and coupling. That changes errors in
-either direction, also those of a method that reads no message, and would pass for the effect of the named attack.
+either direction, also those of a method that reads no message, and would be mistaken for the effect of the named
+attack.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ TRUTHFUL_SCALES = "Attackers report the scale of their data truthfully, so that 
 
 
 def needs_truthful_scales(cells: Iterable[Mapping[str, Any]]) -> bool:
-    """Return whether the cells have different attackers, and the user has not said what these report."""
+    """Return whether the cells have different attackers, and the user has not set ``truthful_scales``."""
     attackers = set()
-    for raw in cells:
-        if "truthful_scales" in raw:
+    for raw_config in cells:
+        if "truthful_scales" in raw_config:
             return False
         # A group with neither attack nor poison gets the default attack.
-        groups = [group for group in load(raw).byzantine if group.attack or not group.poison]
+        groups = [group for group in load(raw_config).byzantine if group.attack or not group.poison]
         attackers.add(tuple((group.count, group.ranks) for group in groups))
     return len(attackers) > 1

@@ -1,9 +1,9 @@
-"""One solver for all cells of a method.
+"""A common solver for all cells of a study that use the same method.
 
-The planner takes the fast solver from a run with a screen, attackers or imperfect links. Beside a cell that keeps it,
-the difference between the solvers would pass for the cost of the screen or the harm of the attack. So if one cell of a
-method loses that solver, all do. They share the local solves of ``--screen auto`` unless some cell needs gradient
-steps. A cell whose settings name a solver or a form keeps it if it can. A cell that learns its strength has no
+The planner does not use the fast solver in a run with a screen, attackers or imperfect links. If another cell used it,
+the difference between the solvers would be mistaken for the cost of the screen or the harm of the attack. So if one
+cell of a method loses that solver, all do. They share the local solves of ``--screen auto`` unless some cell needs
+gradient steps. A cell whose settings name a solver or a form keeps it if it can. A cell that learns its strength has no
 choice of solver, and takes no part in this.
 """
 
@@ -27,78 +27,84 @@ __all__ = ["choose_solvers", "describe_solvers", "has_own_solver", "set_solver"]
 
 Settings = Mapping[str, Any]
 Solvers = Mapping[str, Mapping[str, str]]
-"""The settings that all cells of a method take, by its name."""
+"""The solver settings that all cells of a method share, keyed by the method's name."""
 
 _NO_BEARING = ("algorithm", "data", "tasks", "test", "rounds")
-"""Of the cells that differ only in these, one is planned, because each job of an array has to do so."""
+"""Of cells that differ only in these settings, only one is planned, since every job of an array repeats this work."""
 
 
-def has_own_solver(raw: Settings) -> bool:
+def has_own_solver(raw_config: Settings) -> bool:
     """Return whether a cell has ``laplacian:strength=auto``, by its settings or by the choice of ``--screen auto``."""
-    config = load(raw)
-    if config.algorithm["name"] == "laplacian" and is_auto(config) and (run := _try_plan(raw)):
+    config = load(raw_config)
+    if config.algorithm["name"] == "laplacian" and is_auto(config) and (run := _try_plan(raw_config)):
         config = run.config
     return has_learnt_strength(config)
 
 
 def choose_solvers(cells: Iterable[Settings]) -> Solvers:
     """Return the settings that make the solver of each method safe in all its ``cells``, where the fast one is not."""
-    by_method = defaultdict[str, list[Settings]](list)
-    for raw in cells:
-        if name := _name_open_method(raw):
-            by_method[name].append(raw)
-    return {name: shared for name, own in by_method.items() if len(own) > 1 and (shared := _find_slowest(own))}
+    cells_by_method = defaultdict[str, list[Settings]](list)
+    for raw_config in cells:
+        if name := _name_open_method(raw_config):
+            cells_by_method[name].append(raw_config)
+    return {
+        name: solver_settings
+        for name, method_cells in cells_by_method.items()
+        if len(method_cells) > 1 and (solver_settings := _find_slowest(method_cells))
+    }
 
 
-def set_solver(raw: Settings, solvers: Solvers) -> dict[str, Any]:
+def set_solver(raw_config: Settings, solvers: Solvers) -> dict[str, Any]:
     """Return the settings of a run with the solver that the cells of its method share."""
-    if not (solvers and (shared := solvers.get(_name_open_method(raw)))):
-        return dict(raw)
-    spec = parse(raw["algorithm"], "algorithm")
-    if "form" in shared and "form" not in spec:
-        changed = {**raw, "algorithm": spec | dict(shared)}
-        run = _try_plan(changed | {"seed": 0})
+    if not (solvers and (solver_settings := solvers.get(_name_open_method(raw_config)))):
+        return dict(raw_config)
+    spec = parse(raw_config["algorithm"], "algorithm")
+    if "form" in solver_settings and "form" not in spec:
+        candidate_config = {**raw_config, "algorithm": spec | dict(solver_settings)}
+        run = _try_plan(candidate_config | {"seed": 0})
         if run and not is_variant(run.config.algorithm):
-            return changed
-    return {**raw, "algorithm": spec | {"solver": shared["solver"]}}
+            return candidate_config
+    return {**raw_config, "algorithm": spec | {"solver": solver_settings["solver"]}}
 
 
 def describe_solvers(solvers: Solvers) -> list[str]:
     """Return a sentence for each method whose cells share a solver."""
     return [
-        f"Where it was left open, {name} has {' and '.join(map('='.join, shared.items()))}, because its fast "
+        f"Where it was left open, {name} has {' and '.join(map('='.join, solver_settings.items()))}, because its fast "
         f"solver is unsafe in some cells of the study."
-        for name, shared in solvers.items()
+        for name, solver_settings in solvers.items()
     ]
 
 
-def _name_open_method(raw: Settings) -> str:
-    """Return the name of the method of a run if it could take a fast solver, and the user has not chosen."""
-    spec = load(raw).algorithm
-    is_open = spec.get("solver", "auto") == "auto" and allows_fast_solver(make("algorithm", spec))
-    return spec["name"] if is_open else ""
+def _name_open_method(raw_config: Settings) -> str:
+    """Return the name of a run's method if it has a fast solver and the user chose no solver, or else ""."""
+    spec = load(raw_config).algorithm
+    is_solver_free = spec.get("solver", "auto") == "auto" and allows_fast_solver(make("algorithm", spec))
+    return spec["name"] if is_solver_free else ""
 
 
 def _find_slowest(cells: list[Settings]) -> dict[str, str]:
-    shared: dict[str, str] = {}
-    seen = set()
-    for raw in reversed(cells):  # Users list the plain case first.
-        circumstances = repr({key: value for key, value in raw.items() if key not in _NO_BEARING})
-        if circumstances in seen or not (run := _try_plan(raw)):
+    """Return the settings of the slowest solver that is planned for any cell. They are empty for the fast solver."""
+    solver_settings: dict[str, str] = {}
+    seen_keys = set()
+    for raw_config in reversed(cells):  # Users list the plain case first.
+        cell_key = repr({key: value for key, value in raw_config.items() if key not in _NO_BEARING})
+        if cell_key in seen_keys or not (run := _try_plan(raw_config)):
             continue
-        seen.add(circumstances)
-        decided = {decision.setting.removeprefix(METHOD): decision.value for decision in run.decisions}
-        if decided.get("solver") == "proximal":
-            shared = {"solver": "proximal"}
-        elif decided.get("solver") == "gradient" and not is_variant(run.config.algorithm):
-            shared = {name: decided[name] for name in ("solver", "form") if name in decided}
-            if "form" in shared or "form" not in run.config.algorithm:
+        seen_keys.add(cell_key)
+        decisions = {decision.setting.removeprefix(METHOD): decision.value for decision in run.decisions}
+        if decisions.get("solver") == "proximal":
+            solver_settings = {"solver": "proximal"}
+        elif decisions.get("solver") == "gradient" and not is_variant(run.config.algorithm):
+            solver_settings = {name: decisions[name] for name in ("solver", "form") if name in decisions}
+            if "form" in solver_settings or "form" not in run.config.algorithm:
                 break
-    return shared
+    return solver_settings
 
 
-def _try_plan(raw: Settings) -> Plan | None:
+def _try_plan(raw_config: Settings) -> Plan | None:
+    """Return the plan of a run, or None if its components are incompatible."""
     try:
-        return plan(load(raw))
-    except CompatibilityError:  # The study reports that where it runs the cell.
+        return plan(load(raw_config))
+    except CompatibilityError:  # The study reports the error when it runs the cell.
         return None

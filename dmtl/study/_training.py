@@ -1,8 +1,8 @@
-"""How the ranks of a finished run have trained: their gradient steps, optimiser, step size and warm start.
+"""A summary of the training in a finished run, with its gradient steps, optimiser, step size and warm start.
 
 A round is no measure of training, because one method takes ten steps in it and another needs thirty rounds for one.
 A built-in method with a step size takes the steps that its settings ``steps`` and ``epochs`` say, or else one in each
-round. The exceptions are named here. Of a method that trains several models, the steps of one are counted. A test
+round. The exceptions are named here. If a method trains several models, the steps of one model are counted. A test
 compares these counts with the gradients that each registered method asks of its task.
 """
 
@@ -42,11 +42,11 @@ BY_CURVATURE = "set by the curvature"
 _DESCENT = "gradient descent"
 _ADAM = "Adam"
 _INNER_SOLVES = ("regularised.shared_subspace:SharedSubspace", "regularised._factorised:Factorised")
-"""These have a step size for their basis, but solve for the coefficients."""
+"""The methods that have a step size for their basis, but solve for the coefficients."""
 
 
 class Training(NamedTuple):
-    """The training of a rank or of a run. What is not known, or does not apply, is None."""
+    """The training of a rank or of a run. A field is None if it is unknown or does not apply."""
 
     optimiser: str = OWN_SOLVER
     gradient_steps: int | None = None
@@ -56,33 +56,34 @@ class Training(NamedTuple):
 
 def summarise_training(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Training:
     """Return the training of a run from its final states, with the mean number of steps and the largest step size."""
-    ranks = [_describe_rank(plan, node, state) for node, state in zip(nodes, states, strict=True)]
-    counts = [rank.gradient_steps for rank in ranks if rank.gradient_steps is not None]
-    sizes = [rank.step_size for rank in ranks if isinstance(rank.step_size, float)]
+    trainings = [_describe_rank(plan, node, state) for node, state in zip(nodes, states, strict=True)]
+    step_counts = [training.gradient_steps for training in trainings if training.gradient_steps is not None]
+    step_sizes = [training.step_size for training in trainings if isinstance(training.step_size, float)]
     return Training(
-        optimiser=" or ".join(sorted({rank.optimiser for rank in ranks})),
-        gradient_steps=round(fmean(counts)) if counts else None,
-        step_size=max(sizes) if sizes else ranks[0].step_size,
-        warm_start=ranks[0].warm_start,
+        optimiser=" or ".join(sorted({training.optimiser for training in trainings})),
+        gradient_steps=round(fmean(step_counts)) if step_counts else None,
+        step_size=max(step_sizes) if step_sizes else trainings[0].step_size,
+        warm_start=trainings[0].warm_start,
     )
 
 
-def _describe_rank(plan: Plan, node: Node, final: NodeState) -> Training:
+def _describe_rank(plan: Plan, node: Node, final_state: NodeState) -> Training:
+    """Return the training of one rank, after unwrapping its method and subtracting the rounds that wrappers used."""
     method = node.algorithm
     task = node.task
-    state = final.model
-    rounds = final.view.round - plan.conditions.joins.get(node.view.rank, 0)
+    state = final_state.model
+    rounds = final_state.view.round - plan.conditions.joins.get(node.view.rank, 0)
     warm_start = "from an earlier run" if plan.config.start_from else None
     while isinstance(method, Wrapped):
-        inner = method.inner
+        inner_method = method.inner
         if isinstance(method, Personalised) and method.starts_alone:
             warm_start = "from the model of learning alone"
         elif isinstance(method, Tuned):
             warm_start = "from the trials of --tune"
             if not state.over:
                 return Training(warm_start=warm_start)
-            chosen = zip(method.paths, method.list_labels(state), strict=True)
-            inner, task = method.choice(tuple(path.labels.index(label) for path, label in chosen), True)
+            tuned_labels = zip(method.paths, method.list_labels(state), strict=True)
+            inner_method, task = method.choice(tuple(path.labels.index(label) for path, label in tuned_labels), True)
             rounds -= state.began
         elif isinstance(method, Until):  # The method rests while the ranks vote on the end.
             rounds = min(rounds, state.round)
@@ -95,7 +96,7 @@ def _describe_rank(plan: Plan, node: Node, final: NodeState) -> Training:
             if method.info.changes:
                 return Training(_DESCENT, None, BY_CURVATURE, warm_start)
             rounds -= method.info.diameter
-        method = inner
+        method = inner_method
         state = state.inner
     if _is_method(plan.method, "online.drom:DROM"):  # Its algorithms do not declare their step size.
         return Training("dual averaging", rounds, plan.method.step_size, warm_start)
@@ -103,29 +104,29 @@ def _describe_rank(plan: Plan, node: Node, final: NodeState) -> Training:
 
 
 def _describe_method(method: Any, state: Any, task: Task, view: View, rounds: int) -> Training:
-    """Return the training of a method without wrappers that has had so many rounds."""
+    """Return the training of a method without wrappers that has run for the given number of ``rounds``."""
     if not type(method).__module__.startswith("dmtl."):
         return Training(OWN_SOLVER, method.steps_taken(state), method.step_size or None)
     if isinstance(method, InnerOuter):
-        inner = method.inner(task, view)
-        optimiser = _DESCENT if inner.rule == "sgd" else _ADAM
-        return Training(optimiser, rounds * inner.number, _name_size(inner.step_size))
-    if type(method) is Replicated:  # Its subclass is the fast solver.
+        inner_optimiser = method.inner(task, view)
+        optimiser = _DESCENT if inner_optimiser.rule == "sgd" else _ADAM
+        return Training(optimiser, rounds * inner_optimiser.number, _name_size(inner_optimiser.step_size))
+    if type(method) is Replicated:  # The fast solver is a subclass, and is excluded here.
         steps = max(rounds - method.info.diameter, 0) // max(len(method.info.roots), 1)
         return Training("FISTA" if method.fast else "ISTA", steps, BY_CURVATURE)
     if isinstance(method, Lifted) and not type(method.engine).__module__.endswith(".dadmm"):
         return Training(_DESCENT, max(rounds - method.info.diameter, 0), BY_CURVATURE)
     settings = method.method if isinstance(method, ValidatedPull) else getattr(method, "settings", method)
-    size = getattr(settings, "step_size", method.step_size)
-    if size == 0 or _solves_locally(method, state, task):
+    step_size = getattr(settings, "step_size", method.step_size)
+    if step_size == 0 or _solves_locally(method, state, task):
         return Training()
-    counted = method.steps_taken(state)
-    steps = _count_steps(settings, state, task, view, rounds) if counted is None else int(counted)
+    reported_steps = method.steps_taken(state)
+    steps = _count_steps(settings, state, task, view, rounds) if reported_steps is None else int(reported_steps)
     if getattr(settings, "optimizer", "") == "adam" or (
         isinstance(settings, MedianPull) and not isinstance(task, Smooth)
     ):
-        return Training(_ADAM, steps, size or ADAM_STEP)
-    return Training(_DESCENT + " with momentum" * bool(getattr(settings, "momentum", 0)), steps, _name_size(size))
+        return Training(_ADAM, steps, step_size or ADAM_STEP)
+    return Training(_DESCENT + " with momentum" * bool(getattr(settings, "momentum", 0)), steps, _name_size(step_size))
 
 
 def _name_size(size: Schedule | None) -> Schedule:
@@ -146,6 +147,7 @@ def _solves_locally(method: Any, state: Any, task: Task) -> bool:
 
 
 def _count_steps(settings: Any, state: Any, task: Task, view: View, rounds: int) -> int:
+    """Return the number of gradient steps that a method with these ``settings`` takes in the given ``rounds``."""
     if _is_method(settings, "coupled.coordinate_descent:PrivateCoordinateDescent"):
         return int(state.updates)
     if _is_method(settings, "coupled.dada:Dada"):  # Some rounds update the graph.

@@ -1,8 +1,8 @@
 """Notes on the cells of a study that did not test what their labels name.
 
 Each note follows from what the runs did: the graph that they built, the messages that they used, and the figures that
-they reached. Identical results reveal any setting without effect, so they are the net for causes that nothing else
-names. They are not mentioned where another note gives the cause, or where nobody would expect a difference.
+they reached. Identical results reveal any setting without effect, so they catch the causes that no other note names.
+They are not mentioned where another note gives the cause, or where nobody would expect a difference.
 """
 
 from __future__ import annotations
@@ -26,67 +26,78 @@ _ROUNDING = 1e-9
 """The relative difference up to which figures are identical. Sums in another order differ by less."""
 
 _Seeds = Mapping[int, Result]
-"""The runs of one combination."""
+"""The runs of one combination, keyed by their seed."""
 
 
 def describe_untested(results: Sequence[Result]) -> list[Note]:
     """Return the notes on degenerate or equal graphs, unused messages, attacks without effect and identical results."""
-    ended = [result for result in results if result.ranks]
-    attacked = [result for result in ended if result.share]
-    lattices = dict.fromkeys(text for run in ended for text in run.warnings if find_kind(text) == Kind.DEGENERATE)
-    notes = [Note(text[0].upper() + text[1:]) for text in lattices]
-    notes += _describe_runs(ended, _is_isolated, "the honest ranks used no honest message in any logged round")
+    successful_runs = [result for result in results if result.ranks]
+    attacked_runs = [result for result in successful_runs if result.share]
+    degeneracy_warnings = dict.fromkeys(
+        text for run in successful_runs for text in run.warnings if find_kind(text) == Kind.DEGENERATE
+    )
+    notes = [Note(text[0].upper() + text[1:]) for text in degeneracy_warnings]
     notes += _describe_runs(
-        ended,
+        successful_runs, _is_isolated, "the honest ranks used no honest message in any logged round"
+    )
+    notes += _describe_runs(
+        successful_runs,
         lambda run: len(run.ranks) > run.isolated >= len(run.ranks) / 2,
         "at least half of the honest ranks used no honest message in any logged round",
     )
     notes += _describe_runs(
-        ended,
+        successful_runs,
         lambda run: 0 < run.isolated < len(run.ranks) / 2,
         "some honest ranks used no honest message in any logged round",
         is_essential=False,
     )
     notes += _describe_runs(
-        ended, lambda run: Kind.UNASKED in map(find_kind, run.warnings), "the method never called its screen"
+        successful_runs, lambda run: Kind.UNASKED in map(find_kind, run.warnings), "the method never called its screen"
     )
-    notes += _describe_runs(attacked, lambda run: run.powerless, "the attack had no way to act, and tested no defence")
-    for setting in ended[0].settings if ended else ():
-        notes += _describe_identical(ended, setting)
+    notes += _describe_runs(
+        attacked_runs, lambda run: run.powerless, "the attack had no way to act, and tested no defence"
+    )
+    for setting in successful_runs[0].settings if successful_runs else ():
+        notes += _describe_identical(successful_runs, setting)
     return notes
 
 
 def _describe_runs(
-    runs: Sequence[Result], is_concerned: Callable[[Result], bool], clause: str, is_essential: bool = True
+    runs: Sequence[Result], is_affected: Callable[[Result], bool], clause: str, is_essential: bool = True
 ) -> list[Note]:
-    concerned = [run.settings for run in runs if is_concerned(run)]
-    spared = [run.settings for run in runs if not is_concerned(run)]
-    return [Note(f"For {name_concerned(concerned, spared)}, {clause}.", is_essential)] if concerned else []
+    """Return a note that states ``clause`` for the runs that satisfy a predicate, or no note if there are none."""
+    affected_labels = [run.settings for run in runs if is_affected(run)]
+    unaffected_labels = [run.settings for run in runs if not is_affected(run)]
+    return (
+        [Note(f"For {name_concerned(affected_labels, unaffected_labels)}, {clause}.", is_essential)]
+        if affected_labels
+        else []
+    )
 
 
 def _describe_identical(runs: Sequence[Result], setting: str) -> Iterator[Note]:
     """Yield a note for each set of values of a setting that give the same graph or the same results."""
-    by_context = defaultdict[tuple[tuple[str, str], ...], dict[str, dict[int, Result]]](lambda: defaultdict(dict))
+    cells_by_context = defaultdict[tuple[tuple[str, str], ...], dict[str, dict[int, Result]]](lambda: defaultdict(dict))
     for run in runs:
         context = tuple(item for item in run.settings.items() if item[0] != setting)
-        by_context[context][run.settings[setting]][run.seed] = run
+        cells_by_context[context][run.settings[setting]][run.seed] = run
     findings = defaultdict[tuple[str, tuple[str, ...]], list[tuple[tuple[str, str], ...]]](list)
-    compared = []
-    for context, cells in by_context.items():
-        graphs = _group_values(cells, _has_same_graph) if setting == "topology" else []
-        repeated = {value for values in graphs for value in values[1:]}
-        distinct = {value: seeds for value, seeds in cells.items() if value not in repeated}
-        is_open = not _is_explained([run for seeds in cells.values() for run in seeds.values()], setting)
-        compared += [context] * bool(is_open or graphs)
-        for values in graphs:
+    compared_contexts = []
+    for context, cells in cells_by_context.items():
+        equal_graphs = _group_values(cells, _has_same_graph) if setting == "topology" else []
+        duplicate_values = {value for values in equal_graphs for value in values[1:]}
+        distinct_cells = {value: seeds for value, seeds in cells.items() if value not in duplicate_values}
+        is_unexplained = not _is_explained([run for seeds in cells.values() for run in seeds.values()], setting)
+        compared_contexts += [context] * bool(is_unexplained or equal_graphs)
+        for values in equal_graphs:
             findings["are the same graph", values].append(context)
-        for values in _group_values(distinct, _has_same_results) if is_open else ():
+        for values in _group_values(distinct_cells, _has_same_results) if is_unexplained else ():
             if not _is_explained([run for value in values for run in cells[value].values()], setting):
                 findings["give identical results", values].append(context)
     for (predicate, values), contexts in findings.items():
         subject = join_names(values, len(values))
-        spared = [dict(context) for context in compared if context not in contexts]
-        scope = f" for {name_concerned(map(dict, contexts), spared)}" if spared else ""
+        unaffected_contexts = [dict(context) for context in compared_contexts if context not in contexts]
+        scope = f" for {name_concerned(map(dict, contexts), unaffected_contexts)}" if unaffected_contexts else ""
         yield Note(f"The values {subject} of {setting} {predicate}{scope}.")
 
 
@@ -115,17 +126,23 @@ def _has_same_results(first: Result, second: Result) -> bool:
         return False
     pairs = ((first.ranks[rank].get(name), second.ranks[rank].get(name)) for rank in ranks for name in _COMPARED)
     return all(
-        ours == theirs or (ours is not None and theirs is not None and isclose(ours, theirs, rel_tol=_ROUNDING))
-        for ours, theirs in pairs
+        first_value == second_value
+        or (
+            first_value is not None
+            and second_value is not None
+            and isclose(first_value, second_value, rel_tol=_ROUNDING)
+        )
+        for first_value, second_value in pairs
     )
 
 
 def _is_isolated(run: Result) -> bool:
+    """Return whether no honest rank of the run used an honest message in any logged round."""
     return run.isolated >= len(run.ranks)
 
 
 def _is_explained(runs: Sequence[Result], setting: str) -> bool:
-    """Return whether it needs no further note that these runs, which differ in the setting, have the same results."""
+    """Return whether equal results are to be expected of these runs, which differ in ``setting``, and need no note."""
     if setting in _ATTACKING and all(run.powerless or not run.share for run in runs):
         return True
     return setting in _MESSAGING and all(

@@ -1,4 +1,4 @@
-"""What leaderboards share: rows that are tried under every attack in several settings, and ordered by their places."""
+"""The common parts of leaderboards, whose rows are run under every attack in several settings and then ranked."""
 
 from __future__ import annotations
 
@@ -17,49 +17,49 @@ from dmtl.study.statistics import Cell, interval
 __all__ = ["NONE", "Board", "Errors", "Place", "Score", "Standing"]
 
 NONE = "none"
-"""in place of an attack: all ranks are honest"""
+"""The name that replaces an attack where all ranks are honest."""
 
 Place = tuple[str, str, str]
-"""row, setting, attack"""
+"""The key of one entry of a board, which consists of its row, its setting and its attack."""
 Errors = dict[Place, tuple[float, ...]]
-"""mean error over the honest ranks, for each seed"""
+"""The mean error over the honest ranks for each entry, with one value for each seed."""
 
 
 class Score(NamedTuple):
-    """What a row reaches in one setting."""
+    """The result of one row in one setting."""
 
     worst: Cell
-    """the board's figure under the worst attack"""
+    """The board's score under the worst attack."""
     attack: str
-    """under which that is"""
+    """The name of the worst attack."""
     mean: float
-    """over all attacks"""
+    """The mean score over all attacks."""
 
 
 class Standing(NamedTuple):
-    """The place of a row among all."""
+    """The position of one row in the ranking of all rows."""
 
     screen: str
-    """the row: a screen, or what else the board compares"""
+    """The name of the row, which is a screen or another component that the board compares."""
     place: Cell
-    """mean of its places in all settings, 1 for the best"""
+    """The mean of its places in the rankings of all settings, where 1 is the best."""
     scores: Mapping[str, Score]
-    """setting -> score"""
+    """The score in each setting, keyed by the setting's name."""
 
 
 @dataclass(frozen=True)
 class Board(ABC):
-    """A standing comparison. Its file keeps errors; the figure by which it orders the rows is computed from them."""
+    """A leaderboard. Its file stores errors, from which the scores that order the rows are computed."""
 
     settings: Mapping[str, Mapping[str, Any]]
-    """name of a setting -> options of ``dmtl run``, with the Byzantine ranks"""
+    """The options of ``dmtl run``, including the Byzantine ranks, for the name of each setting."""
     seeds: tuple[int, ...]
-    """kept for this comparison: settings are chosen on others"""
+    """The seeds that are reserved for this comparison. Hyperparameters are tuned on other seeds."""
     file: Path
-    """errors of the rows that come with dmtl"""
+    """The file with the errors of the rows that come with dmtl."""
 
     kind: ClassVar[str]
-    """the option of ``dmtl run`` in which rows differ"""
+    """The option of ``dmtl run`` in which the rows differ."""
     larger_is_better: ClassVar[bool] = False
 
     @abstractmethod
@@ -68,32 +68,32 @@ class Board(ABC):
 
     @abstractmethod
     def about(self) -> str:
-        """Return the sentences that say what the cells are."""
+        """Return the sentences that explain the numbers in the cells."""
 
     def list_rows(self) -> list[str]:
         """Return the rows that come with dmtl."""
         return [*dict.fromkeys(row for row, _, _ in self.published())]
 
     def spec(self, name: str) -> str:
-        """Return a row with the settings that it has on this board."""
+        """Return the spec of a row, with the settings that it has on this board."""
         return name
 
-    def figures(self, errors: Errors, place: Place) -> Sequence[float]:
-        """Return the board's figure for each seed; by default the error itself."""
-        return errors[place]
+    def figures(self, errors: Errors, entry: Place) -> Sequence[float]:
+        """Return the score of an entry for each seed. By default the score is the error itself."""
+        return errors[entry]
 
-    def options(self, place: Place, seed: int) -> dict[str, Any]:
+    def options(self, entry: Place, seed: int) -> dict[str, Any]:
         """Return the options of one run."""
-        row, setting, attack = place
+        row, setting, attack = entry
         options = {**self.settings[setting], self.kind: row, "seed": seed, "attack": attack}
         return {key: value for key, value in options.items() if attack != NONE or key not in ("attack", "byzantine")}
 
     def runs(self, rows: Sequence[str], seeds: int | None) -> Iterator[tuple[Place, dict[str, Any]]]:
-        """Yield the place and the options of each run, for the first ``seeds`` seeds or for all."""
-        tried = (NONE, *self.attacks())
-        for place in ((row, setting, attack) for row in rows for setting in self.settings for attack in tried):
+        """Yield the entry and the options of each run, for the first ``seeds`` seeds or for all."""
+        attacks = (NONE, *self.attacks())
+        for entry in ((row, setting, attack) for row in rows for setting in self.settings for attack in attacks):
             for seed in self.seeds[:seeds]:
-                yield place, self.options(place, seed)
+                yield entry, self.options(entry, seed)
 
     def published(self) -> Errors:
         """Return the errors of the rows that come with dmtl."""
@@ -104,35 +104,38 @@ class Board(ABC):
             }
 
     def write(self, errors: Errors, path: Path) -> None:
-        """Write errors as ``published`` reads them."""
+        """Write errors to a CSV file in the format of the published ones."""
         with path.open("w", encoding="utf-8", newline="") as file:
             writer = csv.writer(file, lineterminator="\n")
             writer.writerow([self.kind, "setting", "attack", "errors"])
             writer.writerows([*key, " ".join(f"{error:.4f}" for error in seeds)] for key, seeds in errors.items())
 
     def standings(self, errors: Errors) -> list[Standing]:
-        """Return all rows, the best first."""
+        """Return the standings of all rows, with the best first."""
         from scipy.stats import rankdata
 
-        rows = dict.fromkeys(place[0] for place in errors)
+        rows = dict.fromkeys(entry[0] for entry in errors)
         scores = {row: {setting: self._score(errors, row, setting) for setting in self.settings} for row in rows}
-        worst = np.array(
+        worst_scores = np.array(
             [[self.figures(errors, (row, name, score.attack)) for name, score in scores[row].items()] for row in rows]
         )
         means = np.array([[score.worst.mean for score in scores[row].values()] for row in rows])
         sign = -1 if self.larger_is_better else 1
-        places = rankdata(sign * means, axis=0).mean(axis=1)  # equal ones share their place
-        seeds = rankdata(sign * worst, axis=0).mean(axis=1)  # (rows, seeds)
-        made = [
-            Standing(row, interval(seeds[number].tolist())._replace(mean=float(places[number])), scores[row])
-            for number, row in enumerate(rows)
+        mean_places = rankdata(sign * means, axis=0).mean(axis=1)  # Tied rows share their place.
+        places_by_seed = rankdata(sign * worst_scores, axis=0).mean(axis=1)  # The shape is (rows, seeds).
+        standings = [
+            Standing(
+                row, interval(places_by_seed[index].tolist())._replace(mean=float(mean_places[index])), scores[row]
+            )
+            for index, row in enumerate(rows)
         ]
-        return sorted(made, key=lambda each: (each.place.mean, each.screen))
+        return sorted(standings, key=lambda standing: (standing.place.mean, standing.screen))
 
     def _score(self, errors: Errors, row: str, setting: str) -> Score:
+        """Return the score of a row in a setting under its worst attack. Raise ConfigError if it has no results."""
         scores = {key[2]: self.figures(errors, key) for key in errors if key[:2] == (row, setting) and key[2] != NONE}
         if not scores:
             raise ConfigError(f"{row!r} has no results for {setting!r}.")
-        means = {attack: float(np.mean(each)) for attack, each in scores.items()}
+        means = {attack: float(np.mean(seed_scores)) for attack, seed_scores in scores.items()}
         attack = (min if self.larger_is_better else max)(means, key=means.__getitem__)
         return Score(interval(scores[attack]), attack, float(np.mean([*means.values()])))

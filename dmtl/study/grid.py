@@ -1,4 +1,4 @@
-"""What a study compares: settings that vary, and those that do not."""
+"""The definition of a study, with the settings that vary and those that are fixed."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from dmtl.experiment.options import SYNONYMS, experiment
 __all__ = ["Study", "combinations", "name_setting", "parse_over", "read_study"]
 
 _REFUSED = ("out", "name", "overwrite", "resume", "seed", "checkpoint_every", "trace")
-"""settings that are up to the study"""
+"""The settings that the study chooses itself, and that the user must not give."""
 
 
 class Study(NamedTuple):
-    """A comparison."""
+    """A comparison of all combinations of some settings, each with several seeds."""
 
     fixed: Mapping[str, Any]
-    """options of ``dmtl run`` by their names"""
+    """The options of ``dmtl run`` that all runs share, keyed by their names."""
     over: Mapping[str, Sequence[str]]
-    """option -> the values to compare"""
+    """The values to compare for each option that varies."""
     seeds: int
     labelled: Mapping[str, Mapping[str, Any]] = MappingProxyType({})
-    """For some options, the value for which each of their texts in ``over`` stands."""
+    """For some options, the value that each of their labels in ``over`` stands for."""
 
     def get_value(self, option: str, label: Any) -> Any:
         """Return the value of an option that has this label."""
@@ -40,33 +40,39 @@ def read_study(path: str, fixed: Mapping[str, Any], over: Mapping[str, Sequence[
 
     The file has options of ``dmtl run``, a table ``over`` with lists of values, and ``seeds``.
     """
-    file: dict[str, Any] = {}
+    content: dict[str, Any] = {}
     if path:
         try:
-            file = tomllib.loads(read_input(path))
+            content = tomllib.loads(read_input(path))
         except OSError as error:
             raise ConfigError(f"study {path!r}: {error.strerror or error}. Give the path of a TOML file.") from None
         except ConfigError:
             raise
         except ValueError as error:
             raise ConfigError(f"study {path!r} is not TOML: {error}.") from None
-    varied, count = file.pop("over", {}), file.pop("seeds", 5)
-    if not isinstance(varied, dict) or not all(isinstance(values, list) and values for values in varied.values()):
+    file_grid, seed_count = content.pop("over", {}), content.pop("seeds", 5)
+    if not isinstance(file_grid, dict) or not all(isinstance(values, list) and values for values in file_grid.values()):
         raise ConfigError(
             f"study {path!r} has no table 'over' of lists. Write [over] and algorithm = ['local', 'mocha']."
         )
-    known = {name_setting(key): value for key, value in file.items()} | dict(fixed)
-    chosen = {name_setting(key): [str(value) for value in values] for key, values in varied.items()} | dict(over)
-    if not chosen:
+    fixed_options = {name_setting(key): value for key, value in content.items()} | dict(fixed)
+    varied_options = {name_setting(key): [str(value) for value in values] for key, values in file_grid.items()} | dict(
+        over
+    )
+    if not varied_options:
         raise ConfigError("the study compares nothing. Write --over algorithm=local,laplacian.")
-    if wrong := next((key for key in _REFUSED if key in known or key in chosen), ""):
-        raise ConfigError(f"{wrong} is up to the study. Leave it out; --seeds and --out are options of the study.")
-    count = count if seeds is None else seeds
-    if not (isinstance(count, int) and count >= 1):
-        raise ConfigError(f"seeds is {count!r}. It is a number of at least 1.")
+    if reserved_key := next((key for key in _REFUSED if key in fixed_options or key in varied_options), ""):
+        raise ConfigError(
+            f"{reserved_key} is up to the study. Leave it out; --seeds and --out are options of the study."
+        )
+    seed_count = seed_count if seeds is None else seeds
+    if not (isinstance(seed_count, int) and seed_count >= 1):
+        raise ConfigError(f"seeds is {seed_count!r}. It is a number of at least 1.")
     # Assignments that vary come after those that do not, and replace none.
     return Study(
-        {key: value for key, value in known.items() if key not in chosen.keys() - {"assignments"}}, chosen, count
+        {key: value for key, value in fixed_options.items() if key not in varied_options.keys() - {"assignments"}},
+        varied_options,
+        seed_count,
     )
 
 
@@ -75,25 +81,25 @@ def parse_over(texts: Sequence[str], option: str = "--over") -> dict[str, list[s
 
     A comma ends a value, unless what follows is a further setting of the same component. ``option`` is named in errors.
     """
-    by_key: dict[str, list[str]] = {}
+    values_by_setting: dict[str, list[str]] = {}
     for text in texts:
         key, equals, values = text.partition("=")
         if not (equals and values):
             raise ConfigError(f"{option} {text!r} has no values. Write {option} algorithm=local,laplacian.")
         name = name_setting(key)
-        first, *rest = values.split(",")
-        parts = [first.strip()]
-        for part in rest:
+        first_part, *later_parts = values.split(",")
+        parts = [first_part.strip()]
+        for part in later_parts:
             if _continues(name, parts[-1], part):
                 parts[-1] += f",{part}"
             else:
                 parts.append(part.strip())
-        by_key.setdefault(name, []).extend(parts)
-    return by_key
+        values_by_setting.setdefault(name, []).extend(parts)
+    return values_by_setting
 
 
 def combinations(study: Study) -> Iterator[dict[str, Any]]:
-    """Yield the chosen values of each run, with its seed."""
+    """Yield the values of the varied settings for each run, together with its seed."""
     for values in product(*study.over.values()):
         for seed in range(study.seeds):
             yield {**dict(zip(study.over, values, strict=True)), "seed": seed}
@@ -108,13 +114,14 @@ def name_setting(option: str) -> str:
 
 @cache
 def _list_options() -> dict[str, str]:
+    """Return the name of the setting for each flag of ``dmtl run``, whose dashes are stripped or become underscores."""
     options = vars(experiment(lambda: None))["__click_params__"]
     return {flag.removeprefix("--").replace("-", "_"): option.name for option in options for flag in option.opts}
 
 
 def _continues(setting: str, value: str, part: str) -> bool:
     """Return whether the ``part`` after a comma is a further setting of the same ``value``."""
-    head, assigned, _ = part.strip().partition("=")
-    if setting in ("stop", "assignments") or not assigned or ":" in head:
+    key, equals_sign, _ = part.strip().partition("=")
+    if setting in ("stop", "assignments") or not equals_sign or ":" in key:
         return False
-    return setting not in ("link", "tune") or (value != "none" and f",{head}=" not in f",{value}")
+    return setting not in ("link", "tune") or (value != "none" and f",{key}=" not in f",{value}")

@@ -1,13 +1,14 @@
-"""The standing comparison of methods for tasks that differ: how much of a server's gain they keep under attack.
+"""The leaderboard of methods for tasks that differ, by the share of a server's gain that they keep under attack.
 
 Rules
 -----
-Twenty tasks of ``related``, on a random graph with six neighbours each; every fifth rank is Byzantine. The error is the
-mean squared error or the log-loss of the honest ranks on their test rows. kept = (alone - method) / (alone - central):
-alone is local:best=true, and central the better of mean-regularised and trace-norm on a server that has all twenty
-tasks with their true rows, and that chooses its strengths on the test rows. The file keeps both as rows of their own.
-All methods have their defaults, l2=auto and at most 300 rounds. A set on which the server gains less than 5 % has no
-column. The attacks see messages or falsify rows; against 'mixed-model', 'forge' is also shown the honest summaries.
+Twenty tasks from the module related.py lie on a random graph with six neighbours each, and every fifth rank is
+Byzantine. The error is the mean squared error or the log-loss of the honest ranks on their test rows. The score is
+(alone - method) / (alone - central). Here, alone is the error of local:best=true, and central is that of the better of
+mean-regularised and trace-norm on a server that has all twenty tasks with their true rows, and that chooses its
+strengths on the test rows. The file keeps both as rows of their own. All methods have their defaults, l2=auto and at
+most 300 rounds. A set on which the server gains less than 5 % has no column. The attacks see messages or falsify rows;
+against 'mixed-model', 'forge' is also shown the honest summaries.
 """
 
 from __future__ import annotations
@@ -52,12 +53,12 @@ __all__ = [
 
 SEEDS = (201, 202, 203, *range(211, 221))
 BOARD_SEEDS = 3
-"""seeds on which the methods of the board are measured; the references have ten more"""
+"""The number of seeds on which the methods are measured. Learning alone and the server have ten more."""
 BYZANTINE = tuple(range(2, TASKS, 5))
 HONEST = tuple(rank for rank in range(TASKS) if rank not in BYZANTINE)
 ALONE, CENTRAL = "alone", "central"
 FLIP = "label-flip"
-"""falsified rows, of ranks that are not declared Byzantine"""
+"""The attack that falsifies the training rows of ranks that are not declared Byzantine."""
 FORGERIES = tuple(f"forge:aim={aim}" for aim in ("erase", "mislead", "pull", "flatten", "echo"))
 BLIND = ("sign-flip", "alie", FLIP, "mirror", *FORGERIES)
 LEAST_GAIN = 0.05
@@ -76,26 +77,26 @@ class Kept(Board):
         return list(BLIND)
 
     def about(self) -> str:
-        """Return what the cells are."""
+        """Return the sentences that explain the numbers in the cells."""
         return (
             f"Share of a server's gain over learning alone that the honest ranks keep under the worst of {len(BLIND)} "
             f"attacks. Four of twenty ranks are Byzantine, and each has six neighbours."
         )
 
-    def figures(self, errors: Errors, place: Place) -> Sequence[float]:
+    def figures(self, errors: Errors, entry: Place) -> Sequence[float]:
         """Return for each seed a number whose mean over the seeds is the share that is kept.
 
-        They scatter only as far as the method departs from that share of the server's gain on the same seed.
+        These numbers scatter only as far as the method departs from that share of the server's gain on the same seed.
         """
-        seeds = len(errors[place])
-        published = self.references(place[1])
-        alone, central = (np.array(published[row][:seeds]) for row in (ALONE, CENTRAL))
-        gains = alone - errors[place]
-        possible = alone - central
-        share = gains.mean() / possible.mean()
+        seed_count = len(errors[entry])
+        reference_errors = self.references(entry[1])
+        alone_errors, central_errors = (np.array(reference_errors[row][:seed_count]) for row in (ALONE, CENTRAL))
+        gains = alone_errors - errors[entry]
+        server_gains = alone_errors - central_errors
+        share = gains.mean() / server_gains.mean()
         if not np.isfinite(share):  # A run has diverged.
-            return [share] * seeds
-        return list(share + (gains - share * possible) / possible.mean())
+            return [share] * seed_count
+        return list(share + (gains - share * server_gains) / server_gains.mean())
 
     def references(self, setting: str) -> Mapping[str, tuple[float, ...]]:
         """Return the errors of learning alone and of the server, for each seed."""
@@ -108,7 +109,10 @@ class Kept(Board):
         return bool(np.mean(errors[CENTRAL]) <= (1 - LEAST_GAIN) * np.mean(errors[ALONE]))
 
     def of(self, files: bool) -> Kept:
-        """Return the board of the measured sets with a gain; without ``files`` of those that are available."""
+        """Return the board of the measured data sets on which the server gains enough.
+
+        Unless the user has given a folder with their ``files``, only built-in and fetched sets are included.
+        """
         names = [name for name in SETS if self.has_gain(name) and (files or not SETS[name].in_file or is_fetched(name))]
         errors = Board.published(self)
         return replace(self, settings={name: {} for name in names if ("auto", name, NONE) in errors})
@@ -118,8 +122,8 @@ class Kept(Board):
         errors = Board.published(self)
         rows = {row for row, _, attack in errors if attack != NONE}
         return {
-            (row, setting, attack): by_seed
-            for (row, setting, attack), by_seed in errors.items()
+            (row, setting, attack): seed_errors
+            for (row, setting, attack), seed_errors in errors.items()
             if row in rows and setting in self.settings and attack in (NONE, *BLIND)
         }
 
@@ -127,45 +131,47 @@ class Kept(Board):
 KEPT = Kept({name: {} for name in SETS}, SEEDS, Path(__file__).with_name("kept.csv"))
 
 
-def measured(places: Sequence[Place], seeds: Sequence[int], folder: str, jobs: int) -> Iterator[Errors]:
-    """Yield the errors at these places, one set after the other; ``folder`` has the files of real sets."""
-    names = dict.fromkeys(setting for _, setting, _ in places)
-    own = {name: [place for place in places if place[1] == name] for name in names}
+def measured(entries: Sequence[Place], seeds: Sequence[int], folder: str, jobs: int) -> Iterator[Errors]:
+    """Yield the errors of these entries of the board, one data set at a time. ``folder`` has the files of real sets."""
+    names = dict.fromkeys(setting for _, setting, _ in entries)
+    entries_by_set = {name: [entry for entry in entries if entry[1] == name] for name in names}
     with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn")) as pool:
-        pending = {name: pool.map(partial(_errors, name, own[name], folder), seeds) for name in names}
-        for name, by_seed in pending.items():
-            yield dict(zip(own[name], zip(*by_seed, strict=True), strict=True))
+        pending_errors = {name: pool.map(partial(_errors, name, entries_by_set[name], folder), seeds) for name in names}
+        for name, seed_errors in pending_errors.items():
+            yield dict(zip(entries_by_set[name], zip(*seed_errors, strict=True), strict=True))
 
 
 def built(data: Dataset) -> Task:
-    """Return the task of these rows, with l2=auto."""
+    """Return a task with a linear model and l2=auto for this data. Its loss depends on the number of classes."""
     name = {0: "least-squares", 2: "logistic"}.get(data.classes, "softmax")
     task: Task = make("task", {"name": name, "l2": "auto"}).build(data)
     return task
 
 
 def error_of(tasks: Sequence[Task], models: Any, ranks: Sequence[int] = HONEST) -> float:
-    """Return the mean squared error or the log-loss of ``models`` (n, d) on the test rows, the mean over ``ranks``."""
+    """Return the mean squared error or the log-loss of ``models`` (n, d) on the test rows, averaged over ``ranks``."""
     scores = [tasks[rank].evaluate(models[rank]) for rank in ranks]
-    return float(np.mean([each["test_rmse"] ** 2 if "test_rmse" in each else each["test_loss"] for each in scores]))
+    return float(
+        np.mean([metrics["test_rmse"] ** 2 if "test_rmse" in metrics else metrics["test_loss"] for metrics in scores])
+    )
 
 
-def _errors(name: str, places: Sequence[Place], folder: str, seed: int) -> list[float]:
-    """Return the error at each place, for one draw of a set."""
-    rows = related(name, seed, folder)
+def _errors(name: str, entries: Sequence[Place], folder: str, seed: int) -> list[float]:
+    """Return the error of each entry of the board, for the data set ``name`` as drawn with one seed."""
+    datasets = related(name, seed, folder)
     errors: list[float] = []
-    made: dict[tuple[int, str, bool], Task] = {}
+    task_cache: dict[tuple[int, str, bool], Task] = {}
 
-    def task(rank: int, attack: str, judged: bool) -> Task:
+    def get_task(rank: int, attack: str, has_held_out: bool) -> Task:
         poison = attack if attack == FLIP and rank in BYZANTINE else ""
-        if (key := (rank, poison, judged)) not in made:
-            data = rows[rank]
+        if (key := (rank, poison, has_held_out)) not in task_cache:
+            data = datasets[rank]
             if poison:
                 data = make("poison", parse(poison, "poison"))(data, np.random.default_rng(seed))
-            made[key] = built(_with_held_out(data) if judged else data)
-        return made[key]
+            task_cache[key] = built(_with_held_out(data) if has_held_out else data)
+        return task_cache[key]
 
-    for row, _, attack in places:
+    for row, _, attack in entries:
         method, _, screen = row.partition("/")
         settings: dict[str, Any] = {
             "algorithm": method,
@@ -176,11 +182,11 @@ def _errors(name: str, places: Sequence[Place], folder: str, seed: int) -> list[
             "force": True,
         }
         # The planner is offered held-out rows. They go back to the training rows unless its screen needs them.
-        tasks = [task(rank, attack, True) for rank in range(TASKS)] if screen else []
+        tasks = [get_task(rank, attack, True) for rank in range(TASKS)] if screen else []
         if not (screen and plan(load(settings | {"topology": _GRAPH}), tasks=tasks).screen.needs_held_out):
-            tasks = [task(rank, attack, False) for rank in range(TASKS)]
+            tasks = [get_task(rank, attack, False) for rank in range(TASKS)]
         try:
-            with warnings.catch_warnings(action="ignore"):  # that a method has no defence is what is measured
+            with warnings.catch_warnings(action="ignore"):  # The board measures missing defences anyway.
                 result = simulate(_GRAPH, tasks, curves=False, **settings)
             errors.append(error_of(tasks, result.models))
         except DivergedError:
@@ -189,5 +195,11 @@ def _errors(name: str, places: Sequence[Place], folder: str, seed: int) -> list[
 
 
 def _with_held_out(data: Dataset) -> Dataset:
-    first = round((1 - HELD_OUT) * len(data.y))
-    return replace(data, x=data.x[:first], y=data.y[:first], held_x=data.x[first:], held_y=data.y[first:])
+    training_count = round((1 - HELD_OUT) * len(data.y))
+    return replace(
+        data,
+        x=data.x[:training_count],
+        y=data.y[:training_count],
+        held_x=data.x[training_count:],
+        held_y=data.y[training_count:],
+    )

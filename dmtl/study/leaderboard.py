@@ -1,16 +1,16 @@
-"""The standing comparison of all screens under all attacks.
+"""The leaderboard of all screens under all attacks.
 
 Rules
 -----
-Two ranks are Byzantine. Five settings: digits shared at random, and unevenly (Dirichlet, 1), on a complete graph of ten
-ranks, and unevenly on a random graph of twelve; ten schools, whose tasks differ, on a complete graph, and twelve on a
-random one. A run has 100 rounds, with the step size of the steepest rank and the targets as they are. A screen is told
-how many Byzantine ranks there may be and nothing else; where it needs a scale, it gets the one in ``GIVEN``, tuned on
-other seeds with equal effort for all. The seeds here are kept for the comparison. The score of a screen in a setting is
-the mean test error of the honest ranks under the worst attack, and screens are ordered by the mean of their places.
-Attacks that need real messages, and ``line-search``, which takes minutes, are left out. So are ``forge``, ``hug``,
-``mirror`` and ``push``, which aim at methods for tasks that differ, and ``nan`` and ``extreme``, whose messages are
-discarded before any screen sees them.
+Two ranks are Byzantine. There are five settings. In three, the digits are split at random or unevenly (Dirichlet, 1) on
+a complete graph of ten ranks, or unevenly on a random graph of twelve. In the other two, the tasks differ: ten schools
+lie on a complete graph, or twelve on a random one. A run has 100 rounds, with the step size of the steepest rank and
+the targets as they are. A screen is given only the number of Byzantine ranks that there may be; where it needs a scale,
+it gets the one in ``GIVEN``, tuned on other seeds with equal effort for all. The seeds here are reserved for the
+comparison. The score of a screen in a setting is the mean test error of the honest ranks under the worst attack, and
+screens are ordered by the mean of their places. Attacks that need real messages, and ``line-search``, which takes
+minutes, are left out. So are ``forge``, ``hug``, ``mirror`` and ``push``, which aim at methods for tasks that differ,
+and ``nan`` and ``extreme``, whose messages are discarded before any screen sees them.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ GIVEN = MappingProxyType(
         "tv": "lam=0.0018",
     }
 )
-"""settings that have no default; screens have the scales of ``benchmarks/robustness/leaderboard_scales.py``"""
+"""The values of settings that have no default. ``benchmarks/robustness/leaderboard_scales.py`` tunes the scales."""
 _COMMON = {
     "agreement": "trusting",
     "topology": "complete",
@@ -74,17 +74,17 @@ SETTINGS: Mapping[str, Mapping[str, Any]] = MappingProxyType(
         "schools, random graph": {**_SCHOOLS, "tasks": "0-11", "topology": _RANDOM},
     }
 )
-"""name of a setting -> options of ``dmtl run``"""
+"""The options of ``dmtl run`` for the name of each setting."""
 PUBLISHED = Path(__file__).with_name("leaderboard.csv")
-"""errors of the screens that come with dmtl"""
+"""The file with the errors of the screens that come with dmtl."""
 _LEFT_OUT = ("line-search", "forge", "hug", "lure", "mirror", "push", "backdoor", "creep", "edge", "teach")
 """The attacks that search, or that are aimed at one method and not at screens."""
 _DISCARDED = ("extreme", "nan")
-"""The attacks that a screen cannot tell from ``silent``."""
+"""The attacks that a screen cannot distinguish from ``silent``."""
 
 
 class Screens(Board):
-    """The board of screens: their test error under the worst attack."""
+    """The leaderboard of screens, which are scored by their test error under the worst attack."""
 
     kind = "screen"
 
@@ -99,11 +99,11 @@ class Screens(Board):
         return sorted(BUILTIN["screen"])
 
     def spec(self, name: str) -> str:
-        """Return a screen with its count of Byzantine ranks or its scale."""
+        """Return the spec of a screen, with its number of Byzantine ranks or its scale."""
         return spec("screen", name)
 
     def about(self) -> str:
-        """Return what the cells are."""
+        """Return the sentences that explain the numbers in the cells."""
         return (
             f"Test error of the honest ranks under the worst of {len(self.attacks())} attacks; 'random': on a random "
             f"graph. Two ranks are Byzantine."
@@ -119,16 +119,16 @@ def attacks() -> list[str]:
     from dmtl.core.types import ProtocolAttack
     from dmtl.experiment.registry import BUILTIN, find
 
-    left_out = {
+    excluded_attacks = {
         *_LEFT_OUT,
         *_DISCARDED,
         *(name for name in BUILTIN["attack"] if issubclass(find("attack", name), ProtocolAttack)),
     }
-    return [spec("attack", name) for name in sorted(BUILTIN["attack"]) if name not in left_out]
+    return [spec("attack", name) for name in sorted(BUILTIN["attack"]) if name not in excluded_attacks]
 
 
 def spec(kind: str, name: str) -> str:
-    """Return a component with its settings for the comparison; one with settings of its own stays as it is."""
+    """Return the spec of a component with its settings for the board. A spec that has settings stays as it is."""
     from dmtl.experiment.registry import names
     from dmtl.experiment.specs import settings
 
@@ -138,5 +138,5 @@ def spec(kind: str, name: str) -> str:
         return name
     kind = "pre-screen" if kind == "screen" and name in names("pre-screen") else kind
     budget = ",".join(f"{key}={BYZANTINE}" for key in ("b", "f") if kind != "attack" and key in settings(kind, name))
-    given = GIVEN.get(name, budget)
-    return f"{name}:{given}" if given else name
+    settings_text = GIVEN.get(name, budget)
+    return f"{name}:{settings_text}" if settings_text else name

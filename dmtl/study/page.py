@@ -1,4 +1,4 @@
-"""A study as one HTML file that needs no network: choose rows, columns and metric, filter and sort."""
+"""A study as one self-contained HTML file, in which the reader can choose rows, columns and metric, filter and sort."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ __all__ = ["write_page"]
 
 TEMPLATE = Path(__file__).with_name("page.html")
 MOST_SEEDS = 60
-"""for which the page has an exact interval"""
+"""The largest number of seeds for which the page has an exact confidence interval."""
 
 
 def write_page(
     results: Sequence[Result],
-    over: Mapping[str, Sequence[str]],
+    grid_values: Mapping[str, Sequence[str]],
     path: Path,
     pictures: Sequence[Picture] = (),
     table: Table | None = None,
     notes: Sequence[str] = (),
 ) -> None:
-    """Write a page that opens with the ``table``, and makes others from the mean and the worst rank of each run.
+    """Write a page that first shows the ``table``, and builds other tables from the mean and worst rank of each run.
 
-    The ``notes`` on the whole study stand below those.
+    The ``notes`` on the whole study appear below these other tables.
     """
     from scipy.stats import t
 
@@ -52,11 +52,18 @@ def write_page(
         }
         for result in results
     ]
-    gains = [name for name in names if find_sign(name) < 0]
+    maximised_metrics = [name for name in names if find_sign(name) < 0]
     quantiles = t.ppf((1 + LEVEL) / 2, np.arange(1, MOST_SEEDS)).tolist()
     data = json.dumps(
         json_value(
-            {"over": over, "runs": entries, "metrics": names, "gains": gains, "quantiles": quantiles, "notes": notes}
+            {
+                "over": grid_values,
+                "runs": entries,
+                "metrics": names,
+                "gains": maximised_metrics,
+                "quantiles": quantiles,
+                "notes": notes,
+            }
         )
     )
     # A value such as </script> must not end the data.
@@ -69,6 +76,7 @@ def write_page(
 
 
 def _combine(result: Result, layout: Layout) -> float | None:
+    """Return a run's mean or worst value over its honest ranks, or None if there is none or one of them is None."""
     values = [metrics[layout.metric] for metrics in result.ranks.values() if layout.metric in metrics]
-    known = [value for value in values if value is not None]
-    return combine_ranks(known, layout) if known and len(known) == len(values) else None
+    finite_values = [value for value in values if value is not None]
+    return combine_ranks(finite_values, layout) if finite_values and len(finite_values) == len(values) else None

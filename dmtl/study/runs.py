@@ -1,11 +1,11 @@
-"""The runs of a study, side by side in worker processes; what is done is never computed again.
+"""Parallel computation of a study's runs in worker processes. A finished run is never computed again.
 
 Theory of operation
 -------------------
 The parent plans its combinations first, so that impossible ones cost nothing. Workers start once and take run after
-run; a run gets one core and has the bits that ``dmtl run`` gives it. The parent appends the results of each run as one
-line, named by a digest of all its settings. So a study that was killed goes on where it was, and one with a further
-value or seed computes only what is new.
+run; a run gets one core and its results are bitwise equal to those of ``dmtl run``. The parent appends the results of
+each run as one line, named by a digest of all its settings. So a study that was killed resumes where it stopped, and
+one with a further value or seed computes only the new runs.
 """
 
 from __future__ import annotations
@@ -59,9 +59,9 @@ __all__ = [
 ]
 
 FILE = "runs.jsonl"
-"""in the folder of a study: a line for each run"""
+"""The file in the folder of a study that has a line for each run."""
 AHEAD = 3
-"""runs that wait for each worker"""
+"""The number of runs that are submitted to each worker at a time."""
 _AFTERMATH = ("RevokedError", "TransportError", "AgreedError")
 _Events = defaultdict[str, dict[int, dict[str, Any]]]
 """The last event of each kind, by its kind and its rank."""
@@ -72,48 +72,48 @@ class Done(NamedTuple):
     """The results of one run."""
 
     key: str
-    """digest of its settings"""
+    """The digest of its settings."""
     rows: list[dict[str, Any]]
-    """one for each rank; none if the run has diverged or failed"""
+    """The facts and metrics of each rank. The list is empty if the run has diverged or failed."""
     why: str = ""
-    """why it has no results"""
+    """The reason why the run has no results, or an empty string."""
     warnings: Sequence[str] = ()
     weakness: str | None = None
-    """Why its attack was not bounded; empty if it was. Releases up to 0.6.0 did not record that."""
+    """The reason why its attack was not bounded, or an empty string if it was. Releases up to 0.6.0 stored none."""
     following: Sequence[Mapping[str, float]] = ()
-    """How far the network of each honest rank has followed its neighbours, if the method reports that."""
+    """The metrics of how far each honest rank's neural network has followed its neighbours, if the method has them."""
     is_judged_whole: bool = True
     """Whether the ``weakness`` is about the whole run. Releases up to 0.7.0 checked only single rounds."""
     is_variant: bool = False
     """Whether its penalty ran as the screened variant."""
     unconverged: bool = False
-    """Whether it has said that more rounds would give other models. Releases up to 0.8.0 did not record that."""
+    """Whether the run reported that more rounds would change its models. Releases up to 0.8.0 did not record this."""
     taken: Outline = NO_OUTLINE
-    """The settings of its plan, with the rounds that it took. Those releases did not record these either."""
+    """The settings of its plan, with the rounds that it took. Releases up to 0.8.0 did not record them."""
     graph: str = ""
-    """A digest of its graph. Releases up to 0.10.0 recorded neither this nor the next two."""
+    """A digest of its graph. Releases up to 0.10.0 recorded neither this field nor the next two."""
     isolated: int = 0
     """The number of its honest ranks that used no honest message in any logged round."""
     minority_share: float | None = None
-    """The share of its test rows that lie outside the most frequent class; None unless the targets are classes."""
+    """The share of its test rows outside the most frequent class, or None if the targets are not classes."""
 
     @property
     def kinds(self) -> list[Kind]:
-        """The kind of the reason and of each warning."""
+        """The kind of the failure in ``why``, followed by the kind of each warning."""
         return [*map(find_kind, (self.why, *self.warnings))]
 
 
 Run = Callable[[str, Mapping[str, Any]], Done]
-"""(key, settings) -> results; a function that other processes can import"""
+"""A function that computes a run from its key and its settings. Other processes must be able to import it."""
 
 
-def key_of(raw: Mapping[str, Any]) -> str:
-    """Return a digest of all that can change a result: the settings, and the files that they name."""
+def key_of(raw_config: Mapping[str, Any]) -> str:
+    """Return a digest of everything that can change a run's result: its settings and the files that they name."""
     from dmtl.experiment.config import digest, identity, is_stated, load, true_format
     from dmtl.legacy._defence_rules import choose_rules
     from dmtl.study._files import hash_files
 
-    config = load(raw)
+    config = load(raw_config)
     text = digest(config)
     if is_stated(config, "held_out") and not config.held_out and choose_rules(true_format(config)).honours_held_out:
         text += " no held-out rows"  # The same value, left open, allows the planner to hold rows out.
@@ -121,15 +121,21 @@ def key_of(raw: Mapping[str, Any]) -> str:
 
 
 def name_weakness(plan: Plan) -> str:
-    """Return why the attack of a run is not bounded, as its verdict says; empty if it is, or has no way to act."""
+    """Return the reason why the attack of a run is not bounded, as the run's verdict gives it.
+
+    The result is empty if the attack is bounded, or has no way to act.
+    """
     from dmtl.results.recorder import describe_defence
 
     notes = describe_defence(plan).values() if plan.byzantine else ()
     return next((note["weakness"] for note in notes if note.get("weakness") and not note["powerless"]), "")
 
 
-def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Done:
-    """Compute all ranks of one run; ``key`` is its digest. The folder of a ``study`` gets its curves."""
+def run_once(key: str, raw_config: Mapping[str, Any], study: Path | None = None) -> Done:
+    """Compute all ranks of one run in this process, and return its results.
+
+    ``key`` is the digest of the run. If ``study`` is given, the run's curves are stored in that folder.
+    """
     from dmtl.experiment.config import load
     from dmtl.experiment.plan import plan_for_runner
     from dmtl.results._defence import tally_message_use
@@ -139,74 +145,93 @@ def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Don
     from dmtl.runtime.runner import Runner
     from dmtl.study._plots.course import CourseLog, MessageLog
 
-    began = perf_counter()
+    start_time = perf_counter()
     warnings: list[str] = []
     weakness = ""
-    log = None
+    course_log = None
     try:
-        plan = plan_for_runner(load(raw))
+        plan = plan_for_runner(load(raw_config))
         weakness = name_weakness(plan)
-        log = CourseLog(plan)
-        messages = MessageLog(plan)
-        runner = Runner(plan, observers=[log, messages] if study else [messages], progress=False)
+        course_log = CourseLog(plan)
+        message_log = MessageLog(plan)
+        runner = Runner(plan, observers=[course_log, message_log] if study else [message_log], progress=False)
         warnings = runner.warnings
         outcome = runner.run()
     except DivergedError as error:
-        if study and log:
-            log.finish().write(study, key)
+        if study and course_log:
+            course_log.finish().write(study, key)
         return Done(key, [], mark(Kind.DIVERGED, f"diverged: {error}"), warnings, weakness)
     except Exception as error:
         return _record_error(Done(key, [], "", warnings, weakness), error, study)
-    seconds = perf_counter() - began
+    seconds = perf_counter() - start_time
     rows = []
-    last = Evaluation(runner.nodes, outcome.states)
-    if log.newest and log.newest.nodes is last.nodes and log.newest.round == plan.config.rounds:
-        last = log.newest
-    observed = {node.view.rank: seen for node, seen in zip(last.nodes, last.of_all(observe), strict=True)}
-    further = measure_ranks(plan, last.nodes, last.states, observed)
-    for node, state, metrics in zip(last.nodes, last.states, last.numbers, strict=True):
+    last_evaluation = Evaluation(runner.nodes, outcome.states)
+    if (
+        course_log.newest
+        and course_log.newest.nodes is last_evaluation.nodes
+        and course_log.newest.round == plan.config.rounds
+    ):
+        last_evaluation = course_log.newest
+    observations = {
+        node.view.rank: observation
+        for node, observation in zip(last_evaluation.nodes, last_evaluation.of_all(observe), strict=True)
+    }
+    extra_metrics = measure_ranks(plan, last_evaluation.nodes, last_evaluation.states, observations)
+    for node, state, metrics in zip(
+        last_evaluation.nodes, last_evaluation.states, last_evaluation.numbers, strict=True
+    ):
         rank, rounds = state.view.rank, state.view.round
         facts = {"rank": rank, "task": plan.label(rank), "byzantine": rank in plan.byzantine, "rounds": rounds}
-        numbers = {**metrics, **node.algorithm.metrics(state.model, state.view), **further[rank]}
-        scalars = {name: value for name, value in numbers.items() if isinstance(value, Real) and name not in facts}
+        all_metrics = {**metrics, **node.algorithm.metrics(state.model, state.view), **extra_metrics[rank]}
+        scalars = {name: value for name, value in all_metrics.items() if isinstance(value, Real) and name not in facts}
         rows.append(json_value({**facts, **scalars, "bytes": node.bytes_sent(rounds), "seconds": seconds}))
     if study:
-        log.finish().write(study, key)
-    following = collect_following(last.nodes, last.states, plan.byzantine)
-    _, doubt = describe_following(rank.get for rank in following)
-    limited = describe_limited_tests(row.get(LIMITED_SHARE) for row in rows if not row["byzantine"])
-    warnings = [*dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged, doubt, limited]))]
-    done = Done(key, rows, "", warnings, weakness, following, is_variant=is_variant(plan.config.algorithm))
-    done = _add_evidence(done, plan, last.nodes, tally_message_use(plan, messages.rounds))
-    unconverged = bool(outcome.unconverged or outcome.falling) or Kind.UNFINISHED in done.kinds
-    return done._replace(unconverged=unconverged, taken=outline_run(plan, last.nodes, last.states, outcome.round))
+        course_log.finish().write(study, key)
+    following_metrics = collect_following(last_evaluation.nodes, last_evaluation.states, plan.byzantine)
+    _, following_warning = describe_following(rank.get for rank in following_metrics)
+    limited_tests_warning = describe_limited_tests(row.get(LIMITED_SHARE) for row in rows if not row["byzantine"])
+    warnings = [
+        *dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged, following_warning, limited_tests_warning]))
+    ]
+    result = Done(key, rows, "", warnings, weakness, following_metrics, is_variant=is_variant(plan.config.algorithm))
+    result = _add_evidence(result, plan, last_evaluation.nodes, tally_message_use(plan, message_log.rounds))
+    is_unconverged = bool(outcome.unconverged or outcome.falling) or Kind.UNFINISHED in result.kinds
+    return result._replace(
+        unconverged=is_unconverged,
+        taken=outline_run(plan, last_evaluation.nodes, last_evaluation.states, outcome.round),
+    )
 
 
-def _add_evidence(run: Done, plan: Plan, nodes: Sequence[Node], use: MessageUse) -> Done:
-    """Return the run with the facts from which a table tells what it has tested."""
+def _add_evidence(run: Done, plan: Plan, nodes: Sequence[Node], message_use: MessageUse) -> Done:
+    """Return the run with the facts from which a table judges whether the run tested what its labels name."""
     from dmtl.attacks.silent import Silent
 
     warnings = [*run.warnings]
-    is_meant = all(isinstance(faults.attack, Silent) for faults in plan.byzantine.values())
-    if use.is_attack_unheard and not is_meant and Kind.POWERLESS not in run.kinds:
+    is_silence_intended = all(isinstance(faults.attack, Silent) for faults in plan.byzantine.values())
+    if message_use.is_attack_unheard and not is_silence_intended and Kind.POWERLESS not in run.kinds:
         text = "the attack had no way to act: no valid message of it reached an honest rank in any logged round."
         warnings.append(mark(Kind.POWERLESS, text))
-    share = measure_minority_share(plan, nodes)
-    return run._replace(warnings=warnings, graph=hash_graph(plan), isolated=use.isolated, minority_share=share)
+    minority_share = measure_minority_share(plan, nodes)
+    return run._replace(
+        warnings=warnings, graph=hash_graph(plan), isolated=message_use.isolated, minority_share=minority_share
+    )
 
 
-def _record_error(run: Done, error: Exception, study: Path | None) -> Done:
-    """Return the run with the error as its result, or raise an error that is none."""
+def _record_error(run: Done, error: Exception, study_folder: Path | None) -> Done:
+    """Return the run with the error as its result.
+
+    An error other than ConfigError is raised again if it is a fault of the machine, or if there is no study folder.
+    """
     if isinstance(error, ConfigError):
         return Done(run.key, [], mark(find_kind(error.args[0]), str(error)))
     # A fault of the machine is no result of the run, and must not be stored as one.
-    if study is None or any(isinstance(cause, OSError | MemoryError) for cause in (error, error.__cause__)):
+    if study_folder is None or any(isinstance(cause, OSError | MemoryError) for cause in (error, error.__cause__)):
         raise error
     return run._replace(why=f"{type(error).__name__}: {error}")
 
 
-def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Done:
-    """Compute one run as a job of MPI ranks on this machine; some ranks may have no results, as after an attack.
+def run_on_mpi(key: str, raw_config: Mapping[str, Any], study: Path | None = None) -> Done:
+    """Compute one run as a job of MPI ranks on this machine. Some ranks may have no results, as after an attack.
 
     Raises TransportError if the job could not start or was killed, which says nothing about the run.
     """
@@ -218,7 +243,7 @@ def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> D
     from dmtl.runtime.mpi.local_job import command, environment
     from dmtl.study._plots.course import read_course
 
-    config = load(raw)
+    config = load(raw_config)
     try:
         plan = plan_for_runner(config)
         nodes = [plan.node(rank) for rank in range(plan.topology.size)]
@@ -226,24 +251,29 @@ def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> D
         return _record_error(Done(key, []), error, study)
     run = Done(key, [], "", [*warn_of_cuts(plan), *plan.warnings, *plan.data_warnings()], name_weakness(plan))
     with TemporaryDirectory(prefix="dmtl-") as folder:
-        settings = Path(folder, "settings.toml")
-        out = Path(folder, "run")
-        settings.write_text(_spell_request(config), encoding="utf-8")
-        job = command(len(nodes), ["-m", "dmtl", "run", "--config", str(settings), "--trust-code", "--out", str(out)])
-        ended = subprocess.run(job, env=environment(), capture_output=True, text=True, errors="replace", check=False)
+        settings_path = Path(folder, "settings.toml")
+        run_folder = Path(folder, "run")
+        settings_path.write_text(_spell_request(config), encoding="utf-8")
+        job = command(
+            len(nodes), ["-m", "dmtl", "run", "--config", str(settings_path), "--trust-code", "--out", str(run_folder)]
+        )
+        process = subprocess.run(job, env=environment(), capture_output=True, text=True, errors="replace", check=False)
         events: _Events = defaultdict(dict)
-        for rank, log in list_ranks(out).items() if out.exists() else ():
+        for rank, log in list_ranks(run_folder).items() if run_folder.exists() else ():
             for event in read_events(log)[0]:
                 events[event["event"]][rank] = event
         if study and events["round"]:
-            read_course(read_run(out)).write(study, key)
-        if events["end"] and ended.returncode != DivergedError.exit_code:
-            return _read_results(run, plan, nodes, out, events)
-    return run._replace(why=_explain_failure(ended, events))
+            read_course(read_run(run_folder)).write(study, key)
+        if events["end"] and process.returncode != DivergedError.exit_code:
+            return _read_results(run, plan, nodes, run_folder, events)
+    return run._replace(why=_explain_failure(process, events))
 
 
 def _spell_request(config: Config) -> str:
-    """Return the stated settings as TOML. A file with all settings cannot tell a stated default from an open one."""
+    """Return the stated settings as TOML.
+
+    A file with all settings could not distinguish a stated default from a setting that is left to the planner.
+    """
     import tomli_w
 
     from dmtl.experiment.config import is_stated, to_toml
@@ -265,165 +295,174 @@ def _read_results(run: Done, plan: Plan, nodes: Sequence[Node], folder: Path, ev
 
     rows: list[dict[str, Any]] = []
     for rank in sorted({*events["round"], *plan.byzantine}):  # A dead attacker still counts in the Byzantine share.
-        last = events["round"].get(rank, {})
-        numbers = {name: value for name, value in last.items() if isinstance(value, float | int | None)}
+        last_event = events["round"].get(rank, {})
+        metrics = {name: value for name, value in last_event.items() if isinstance(value, float | int | None)}
         facts = {"rank": rank, "task": plan.label(rank), "byzantine": rank in plan.byzantine}
-        rows.append(facts | ({"rounds": numbers.pop("round")} if last else {}) | numbers)
+        rows.append(facts | ({"rounds": metrics.pop("round")} if last_event else {}) | metrics)
     rounds = max(end["round"] for end in events["end"].values())
-    finished = [nodes[rank] for rank in events["end"]]
-    saved = Saved(folder)
-    states = [saved.load(nodes[rank], end["round"]) for rank, end in events["end"].items()]
-    further = measure_ranks(plan, finished, states, events["round"])
-    rows = [json_value(row | further.get(row["rank"], {})) for row in rows]
+    finished_nodes = [nodes[rank] for rank in events["end"]]
+    checkpoints = Saved(folder)
+    states = [checkpoints.load(nodes[rank], end["round"]) for rank, end in events["end"].items()]
+    extra_metrics = measure_ranks(plan, finished_nodes, states, events["round"])
+    rows = [json_value(row | extra_metrics.get(row["rank"], {})) for row in rows]
     if any(isinstance(state.model, regrouped.State) for state in states):  # The method has started again, or halted.
         states = []
     ending = read_ending(folder, len(nodes), plan.byzantine, plan.last_third, minimises(plan))
-    unfinished = ""
+    unfinished_warning = ""
     if events["halted"]:
-        unfinished = f"the run has stopped after {rounds} rounds, because a rank went missing."
+        unfinished_warning = f"the run has stopped after {rounds} rounds, because a rank went missing."
     elif plan.config.stop and not (
-        finished[0].algorithm.done(states[0].model) if states else rounds < plan.config.rounds
+        finished_nodes[0].algorithm.done(states[0].model) if states else rounds < plan.config.rounds
     ):
-        unfinished = f"did not terminate within {rounds} rounds: --stop {plan.config.stop} was not reached."
-    warnings = [*run.warnings, *site_warnings(folder), *ending.sites, ending.risen or ending.unconverged, unfinished]
+        unfinished_warning = f"did not terminate within {rounds} rounds: --stop {plan.config.stop} was not reached."
+    warnings = [
+        *run.warnings,
+        *site_warnings(folder),
+        *ending.sites,
+        ending.risen or ending.unconverged,
+        unfinished_warning,
+    ]
     warnings += describe_flagged(read_model_summary(folder, plan.config.algorithm["name"]))
     if events[Kind.UNASKED]:
         warnings.append(mark(Kind.UNASKED, "the screen had no effect: the method never called mix() or mix.trust()."))
-    reporting = [row for row in rows if row.keys() >= set(FOLLOWING_METRICS) and not row["byzantine"]]
+    following_rows = [row for row in rows if row.keys() >= set(FOLLOWING_METRICS) and not row["byzantine"]]
     run = run._replace(
         rows=rows,
         warnings=[*dict.fromkeys(filter(None, warnings))],
-        following=[{name: row[name] for name in FOLLOWING_METRICS} for row in reporting],
+        following=[{name: row[name] for name in FOLLOWING_METRICS} for row in following_rows],
         is_variant=is_variant(plan.config.algorithm),
-        unconverged=bool(unfinished or ending.unconverged or ending.falling) or Kind.UNFINISHED in run.kinds,
-        taken=outline_run(plan, finished, states, rounds),
+        unconverged=bool(unfinished_warning or ending.unconverged or ending.falling) or Kind.UNFINISHED in run.kinds,
+        taken=outline_run(plan, finished_nodes, states, rounds),
     )
     return _add_evidence(run, plan, nodes, read_message_use(folder))
 
 
-def _explain_failure(ended: subprocess.CompletedProcess[str], events: _Events) -> str:
-    """Return why a job has no results. Raises TransportError if that is the fault of the machine."""
+def _explain_failure(process: subprocess.CompletedProcess[str], events: _Events) -> str:
+    """Return the reason why a job has no results. Raise TransportError if the machine is at fault."""
     # One failure makes the other ranks fail too. A job that ends before it has a folder can only print its error.
     errors = sorted(
         (event["error"] for event in events["failed"].values()), key=lambda error: error.startswith(_AFTERMATH)
     )
-    errors += re.findall(r"(?m)^dmtl: error: (.*)", ended.stderr)
-    code = ended.returncode
-    if code == DivergedError.exit_code:
+    errors += re.findall(r"(?m)^dmtl: error: (.*)", process.stderr)
+    exit_code = process.returncode
+    if exit_code == DivergedError.exit_code:
         return mark(Kind.DIVERGED, f"diverged: {next(iter(errors), '').removeprefix('DivergedError: ')}")
-    is_killed = not 0 <= code <= 128
-    if not is_killed and (events["round"] or events["failed"] or (errors and code == ConfigError.exit_code)):
-        return str(next(iter(errors), f"the job ended with {code}"))
-    words = [line.strip() for line in ended.stderr.splitlines() if re.search(r"\w", line)]  # Open MPI draws frames.
-    reason = next(iter(errors), " ".join(words[:3]).partition(". ")[0] or "it gave no reason")
+    is_killed = not 0 <= exit_code <= 128
+    if not is_killed and (events["round"] or events["failed"] or (errors and exit_code == ConfigError.exit_code)):
+        return str(next(iter(errors), f"the job ended with {exit_code}"))
+    # Open MPI frames its messages with lines of dashes, which are skipped.
+    text_lines = [line.strip() for line in process.stderr.splitlines() if re.search(r"\w", line)]
+    reason = next(iter(errors), " ".join(text_lines[:3]).partition(". ")[0] or "it gave no reason")
     raise TransportError(
-        f"the MPI job of a run {'was killed' if is_killed else 'could not start'} (exit code {code}): "
+        f"the MPI job of a run {'was killed' if is_killed else 'could not start'} (exit code {exit_code}): "
         f"{reason.rstrip('.')}. Check the machine with 'mpirun -n 2 dmtl doctor'. {_START_AGAIN}"
     )
 
 
-def estimate(todo: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tuple[float, int]:
-    """Return the seconds that all runs will take, and the bytes of each worker, from a few of them."""
-    few = dict(list(todo.items())[:: max(1, len(todo) // (3 * jobs))])
-    costs = [done.rows[0] for done in _compute(few, jobs, partial(_measure, run))]
-    seconds = sum(each["seconds"] for each in costs) / len(costs) * len(todo) / min(jobs, len(todo))
-    return seconds, max(each["peak"] for each in costs)
+def estimate(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tuple[float, int]:
+    """Estimate the seconds that all runs will take, and a worker's peak memory in bytes, from a sample of the runs."""
+    sample = dict(list(pending_runs.items())[:: max(1, len(pending_runs) // (3 * jobs))])
+    costs = [result.rows[0] for result in _compute(sample, jobs, partial(_measure, run))]
+    seconds = sum(cost["seconds"] for cost in costs) / len(costs) * len(pending_runs) / min(jobs, len(pending_runs))
+    return seconds, max(cost["peak"] for cost in costs)
 
 
-def _measure(run: Run, key: str, raw: Mapping[str, Any]) -> Done:
-    """Return the seconds of a run and the most bytes that its process has taken."""
-    began = perf_counter()
-    run(key, raw)
+def _measure(run: Run, key: str, raw_config: Mapping[str, Any]) -> Done:
+    """Compute a run, and return a result with only its seconds and the peak memory of its process in bytes."""
+    start_time = perf_counter()
+    run(key, raw_config)
     unit = 1 if sys.platform == "darwin" else 1024
-    peak = max(getrusage(who).ru_maxrss for who in (RUSAGE_SELF, RUSAGE_CHILDREN)) * unit
-    return Done(key, [{"seconds": perf_counter() - began, "peak": peak}])
+    peak_bytes = max(getrusage(usage_scope).ru_maxrss for usage_scope in (RUSAGE_SELF, RUSAGE_CHILDREN)) * unit
+    return Done(key, [{"seconds": perf_counter() - start_time, "peak": peak_bytes}])
 
 
 def known(folder: Path) -> dict[str, Done]:
-    """Return the runs that a folder has, from all jobs of an array; a line that was cut off does not count."""
-    by_key = {}
+    """Return the runs that all jobs of an array have stored in a folder, by their keys. Truncated lines are skipped."""
+    runs_by_key = {}
     for file in sorted(folder.glob("runs*.jsonl")):
         for line in file.read_text(encoding="utf-8").splitlines():
             try:
-                stored = dict(json.loads(line))
-                kinds = stored.pop("kinds", ())
-                done = Done(**{"is_judged_whole": False, **stored})
+                record = dict(json.loads(line))
+                kinds = record.pop("kinds", ())
+                run = Done(**{"is_judged_whole": False, **record})
                 if kinds:
-                    why, *warnings = map(mark, map(Kind, kinds), (done.why, *done.warnings))
-                    done = done._replace(why=why, warnings=warnings)
+                    reason, *warnings = map(mark, map(Kind, kinds), (run.why, *run.warnings))
+                    run = run._replace(why=reason, warnings=warnings)
             except (ValueError, TypeError):
                 continue
-            by_key[done.key] = done
-    return by_key
+            runs_by_key[run.key] = run
+    return runs_by_key
 
 
 def compute(
-    todo: Mapping[str, Mapping[str, Any]], folder: Path, jobs: int, name: str = FILE, run: Run = run_once
+    pending_runs: Mapping[str, Mapping[str, Any]], folder: Path, jobs: int, file_name: str = FILE, run: Run = run_once
 ) -> Iterator[Done]:
-    """Compute ``run`` of each on ``jobs`` processes, append each result to the file ``name``, and yield it."""
+    """Compute the pending runs with ``run`` on ``jobs`` processes. Append each result to a file, and yield it."""
     with writing(folder):
         folder.mkdir(parents=True, exist_ok=True)
-        cut = (folder / name).exists() and not (folder / name).read_bytes().endswith(b"\n")
-        file = (folder / name).open("a", encoding="utf-8")
+        is_truncated = (folder / file_name).exists() and not (folder / file_name).read_bytes().endswith(b"\n")
+        file = (folder / file_name).open("a", encoding="utf-8")
     with file:
-        if cut:
+        if is_truncated:
             file.write("\n")
-        for done in _compute(todo, jobs, run):
+        for result in _compute(pending_runs, jobs, run):
             with writing(folder):
-                file.write(json.dumps(done._asdict() | {"kinds": done.kinds}) + "\n")
+                file.write(json.dumps(result._asdict() | {"kinds": result.kinds}) + "\n")
                 file.flush()
-            yield done
+            yield result
 
 
-def _compute(todo: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> Iterator[Done]:
+def _compute(pending_runs: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> Iterator[Done]:
+    """Yield the results of the pending runs as they finish, using worker processes if ``jobs`` exceeds 1."""
     if jobs == 1:
-        yield from map(run, todo, todo.values())
+        yield from map(run, pending_runs, pending_runs.values())
         return
     with ProcessPoolExecutor(jobs, get_context("spawn"), _prepare, (list(sys.path),)) as workers:
-        rest, running = iter(todo.items()), set()
+        remaining_runs, active_futures = iter(pending_runs.items()), set()
         try:
             while True:
-                for key, raw in rest:
-                    running.add(workers.submit(_unless_orphaned, run, os.getpid(), key, raw))
-                    if len(running) >= AHEAD * jobs:
+                for key, raw_config in remaining_runs:
+                    active_futures.add(workers.submit(_unless_orphaned, run, os.getpid(), key, raw_config))
+                    if len(active_futures) >= AHEAD * jobs:
                         break
-                if not running:
+                if not active_futures:
                     return
-                ended, running = wait(running, return_when=FIRST_COMPLETED)
-                for future in sorted(ended, key=lambda future: future.exception() is not None):  # Results come first.
+                finished_futures, active_futures = wait(active_futures, return_when=FIRST_COMPLETED)
+                # Results are yielded before any error is raised.
+                for future in sorted(finished_futures, key=lambda future: future.exception() is not None):
                     yield future.result()
         except BrokenProcessPool:
             raise TransportError(
                 f"a worker process of the study was killed, perhaps for lack of memory, which fewer --jobs than {jobs} "
                 f"would save. {_START_AGAIN}"
             ) from None
-        except BaseException:  # do not wait for runs that nobody wants; without an error 'with' waits for the workers
+        except BaseException:  # Do not wait for runs that nobody wants. Without an error, 'with' waits for them.
             workers.shutdown(wait=False, cancel_futures=True)
             raise
 
 
-def _unless_orphaned(run: Run, parent: int, key: str, raw: Mapping[str, Any]) -> Done:
+def _unless_orphaned(run: Run, parent_pid: int, key: str, raw_config: Mapping[str, Any]) -> Done:
     """Compute a run, or end this worker if the study was killed."""
-    if os.getppid() != parent:
+    if os.getppid() != parent_pid:
         os._exit(1)
-    return run(key, raw)
+    return run(key, raw_config)
 
 
 def _prepare(path: list[str]) -> None:
-    """Prepare a worker: the parent's modules, and no interruption of its own."""
+    """Give a worker the parent's import path, and make it ignore keyboard interrupts."""
     import signal
     import warnings
 
     from dmtl.runtime.memory import keep_pages
 
     sys.path[:] = path
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent ends the study
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends the study.
     warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
     keep_pages()
 
 
 def shown(runs: Iterator[Done], count: int, quiet: bool = False) -> Iterator[Done]:
-    """Show progress and the time left on a terminal."""
+    """Return an iterator over the ``runs`` that shows the progress and the remaining time on a terminal."""
     if quiet or not count or not sys.stderr.isatty():
         return runs
     from rich.console import Console

@@ -1,4 +1,4 @@
-"""What the runs of a study say: means with intervals over seeds, and which value is best beyond chance.
+"""The statistics of a study, which are means with confidence intervals over seeds, and tests for the best cell.
 
 The unit of every interval and test is the seed. The ranks of a run share their attackers and often their model, so
 they are not independent of each other. Runs with the same seed have the same rows, and are compared in pairs.
@@ -43,60 +43,60 @@ __all__ = [
 ]
 
 LEVEL = 0.95
-"""of the intervals; 1 - LEVEL is that of the tests"""
+"""The confidence level of the intervals. The significance level of the tests is one minus this value."""
 METHOD = ("algorithm", "screen")
 """The settings that make a method. Rows that differ only in these compete with each other."""
 ALONE = "alone"
-"""The reference of a study of defences, in the place of an algorithm, or else of a screen."""
+"""The label of the baseline of learning alone. It is listed among the algorithms, or else among the screens."""
 _RARE = 0.2
 """Classes are rare if less than this share of the test rows lie outside the most frequent class."""
 
 Row = tuple[str, ...]
 """The values of the settings that make the rows."""
 _Figure = tuple[Mapping[str, str], int, float]
-"""The settings and the seed of a run, and what its honest ranks have reached."""
+"""The settings and the seed of a run, and the value of the metric over its honest ranks."""
 _Sample = dict[tuple[Any, ...], float]
 """The mean of each run in a cell, by its seed and its values of the settings that are averaged."""
 
 
 class Cell(NamedTuple):
-    """The mean of a metric over the honest ranks of some runs; infinite if one of them has diverged."""
+    """The mean of a metric over the honest ranks of some runs. It is infinite if one of the runs has diverged."""
 
     mean: float
     spread: float
-    """half the width of the 95 % interval over seeds, by Student's t; NaN for one seed"""
+    """Half the width of the 95 % interval over seeds by Student's t, or NaN for one seed."""
     best: bool = False
-    """whether it is better than all its competitors, by paired t-tests with Holm's correction"""
+    """Whether the cell is better than all its competitors, by paired t-tests with Holm's correction."""
     worst: str = ""
-    """the value of the setting ``Layout.worst`` that the cell shows"""
+    """The value of the setting ``Layout.worst`` that the cell shows."""
     beyond: bool = False
-    """whether one of its runs was beyond the guarantee of its screen or method"""
+    """Whether one of its runs was beyond the guarantee of its screen or method."""
     seeds: int = 0
-    """the number of seeds on which the mean rests"""
+    """The number of seeds on which the mean rests."""
     failed: int = 0
-    """the number of its runs that have failed; if all have, the mean is NaN"""
+    """The number of its runs that have failed. If all have failed, the mean is NaN."""
     runs: int = 0
-    """the number of its runs, the failed ones included"""
+    """The number of its runs, including the failed ones."""
     unconverged: bool = False
-    """whether one of its runs had not converged"""
+    """Whether one of its runs had not converged."""
     own: float | None = None
-    """the mean with the method's own models, if its runs have personalised them"""
+    """The mean with the method's own models, if its runs have personalised them."""
 
 
 class Layout(NamedTuple):
-    """What a table shows. It averages over all settings that are not named here."""
+    """The rows, columns and metric of a table. The table averages over all settings that are not named here."""
 
     rows: tuple[str, ...]
     """The settings with a row for each combination of their values."""
     columns: str = ""
     metric: str = ""
-    """By default the test error, or the AUC if classes are rare."""
+    """The metric in the cells. The default is the test error, or the AUC if classes are rare."""
     where: Mapping[str, Sequence[str]] = MappingProxyType({})
     """The values to which settings are restricted."""
     against: Mapping[str, str] = MappingProxyType({})
     """If given, each run counts by its difference from the run that has these values and is otherwise the same."""
     worst: str = ""
-    """The setting of whose values each cell shows the worst."""
+    """The setting over whose values each cell shows the worst result."""
     worst_rank: bool = False
     """Whether a run counts by its worst honest rank, and not by their mean."""
 
@@ -109,40 +109,43 @@ class Layout(NamedTuple):
         return tuple(settings[name] for name in self.rows), settings.get(self.columns, "")
 
     def group_of(self, row: Row) -> Row:
-        """Return what a row has in common with its competitors."""
+        """Return the values that a row shares with its competitors, which are all but its algorithm and its screen.
+
+        The result is empty if the rows name neither of these, since all rows then compete.
+        """
         if not set(METHOD) & set(self.rows):
             return ()
         return tuple(value for name, value in zip(self.rows, row, strict=True) if name not in METHOD)
 
 
 class Table(NamedTuple):
-    """Cells by row and column."""
+    """The cells of a study by row and column, with the facts that the notes below the table need."""
 
     layout: Layout
     rows: tuple[Row, ...]
     columns: tuple[str, ...]
     cells: Mapping[tuple[Row, str], Cell]
     others: Mapping[str, Sequence[str]]
-    """the values of the settings that make neither rows nor columns"""
+    """The values of the settings that make neither rows nor columns."""
     seeds: int
     partial: bool = False
-    """whether some runs are missing, so that competitors have only what all of them have"""
+    """Whether some runs are missing, so that competing cells use only the runs that all of them have."""
     has_former_stars: bool = False
-    """whether the best cells were tested over ranks, as before format 5"""
+    """Whether the best cells were tested over ranks, as before format 5."""
     variants: Sequence[str] = ()
-    """the methods that ran as their screened variant"""
+    """The methods that ran as their screened variant."""
     notes: Sequence[Note] = ()
-    """on cells that did not test what they name, on the scored ranks, and on all in which cells differ unasked"""
+    """Notes on cells that did not test what they name, on the scored ranks, and on unrequested differences."""
     test_sets: Sequence[str] = ()
-    """the values of ``test_set`` among its runs"""
+    """The values of ``test_set`` among its runs."""
     scored: str = ""
-    """how many of the ranks all cells score, such as "8 of 10"; empty if each run counts all its honest ranks"""
+    """The count of the ranks that all cells score, such as "8 of 10". It is empty if all honest ranks count."""
     notes_file: str = ""
-    """the file that has the notes which are not essential; empty if there is none"""
+    """The file with the notes that are not essential, or an empty string if there is none."""
 
     @property
     def averaged(self) -> dict[str, Sequence[str]]:
-        """The settings over which the means go, with their values."""
+        """The settings over which the cells are averaged, with their values."""
         return {name: values for name, values in self.others.items() if len(values) > 1 and name != self.layout.worst}
 
 
@@ -151,49 +154,65 @@ def summarise(
 ) -> Table:
     """Return the table of the ``results`` of a study that varies the settings ``over``.
 
-    With ``same_ranks`` its cells score the same ranks where they can, and otherwise all honest ranks of each run.
+    With ``same_ranks``, the cells score the same ranks where they can, and otherwise all honest ranks of each run.
 
     Raises ConfigError for a setting or value that the study does not have, a metric that some runs lack, or a table
     without a cell.
     """
     check_layout(layout, over, with_reference=any(result.alone for result in results))
-    partners = {tuple({**one.settings, **layout.against}.values()) for one in results if layout.includes(one)}
-    compared = [one for one in results if layout.includes(one) or tuple(one.settings.values()) in partners]
-    scored = score_common_ranks(compared) if same_ranks else compared
-    metric, notes = _choose_metric(compared, layout.metric)
-    table = _tabulate(scored, over, layout._replace(metric=metric))
+    partners = {
+        tuple({**candidate.settings, **layout.against}.values()) for candidate in results if layout.includes(candidate)
+    }
+    compared_results = [
+        candidate
+        for candidate in results
+        if layout.includes(candidate) or tuple(candidate.settings.values()) in partners
+    ]
+    scored_results = score_common_ranks(compared_results) if same_ranks else compared_results
+    metric, notes = _choose_metric(compared_results, layout.metric)
+    table = _tabulate(scored_results, over, layout._replace(metric=metric))
     layout = table.layout
-    notes += describe_comparison(compared, scored)
-    personalised = {layout.locate(one.settings) for one in scored if one.is_personalised and layout.includes(one)}
-    if personalised and OWN + layout.metric in measured(scored):
-        own = _tabulate([_undo_personalising(result) for result in scored], over, layout).cells
-        marked = {
-            position: table.cells[position]._replace(own=own[position].mean) for position in personalised & {*own}
+    notes += describe_comparison(compared_results, scored_results)
+    personalised_positions = {
+        layout.locate(candidate.settings)
+        for candidate in scored_results
+        if candidate.is_personalised and layout.includes(candidate)
+    }
+    if personalised_positions and OWN + layout.metric in measured(scored_results):
+        unpersonalised_cells = _tabulate([_undo_personalising(result) for result in scored_results], over, layout).cells
+        marked_cells = {
+            position: table.cells[position]._replace(own=unpersonalised_cells[position].mean)
+            for position in personalised_positions & {*unpersonalised_cells}
         }
-        table = table._replace(cells={**table.cells, **marked})
-    elif personalised and layout.metric not in (*COSTS, "consensus_error"):
+        table = table._replace(cells={**table.cells, **marked_cells})
+    elif personalised_positions and layout.metric not in (*COSTS, "consensus_error"):
         notes.append(Note(f"Where runs personalise their models, {layout.metric} is that before personalising."))
-    return table._replace(notes=notes, scored=count_scored_ranks(compared, scored))
+    return table._replace(notes=notes, scored=count_scored_ranks(compared_results, scored_results))
 
 
-def _choose_metric(results: Sequence[Result], asked: str) -> tuple[str, list[Note]]:
-    """Return the metric by its stored name, which is empty for the test error, and a note if classes are rare."""
-    ended = [result for result in results if result.ranks]
-    if asked:
-        return asked if asked in measured(ended) else METRIC_SYNONYMS.get(asked, asked), []
-    shares = [result.minority_share for result in ended if result.minority_share is not None]
+def _choose_metric(results: Sequence[Result], requested_metric: str) -> tuple[str, list[Note]]:
+    """Return the stored name of the metric to show, and a note if classes are rare.
+
+    An empty name stands for the default, which is the test error.
+    """
+    successful_runs = [result for result in results if result.ranks]
+    if requested_metric:
+        return requested_metric if requested_metric in measured(successful_runs) else METRIC_SYNONYMS.get(
+            requested_metric, requested_metric
+        ), []
+    shares = [result.minority_share for result in successful_runs if result.minority_share is not None]
     if not shares or np.mean(shares) >= _RARE:
         return "", []
-    rarity = f"Only {100 * np.mean(shares):.2g} % of the test rows lie outside the most frequent class"
-    if all(AUC in measured([result]) for result in ended):
-        return AUC, [Note(f"{rarity}, so the table shows the AUC, of which more is better, and not test_error.")]
-    return "", [Note(f"{rarity}, so error rates say little, but not all runs have an AUC.")]
+    rarity_text = f"Only {100 * np.mean(shares):.2g} % of the test rows lie outside the most frequent class"
+    if all(AUC in measured([result]) for result in successful_runs):
+        return AUC, [Note(f"{rarity_text}, so the table shows the AUC, of which more is better, and not test_error.")]
+    return "", [Note(f"{rarity_text}, so error rates say little, but not all runs have an AUC.")]
 
 
-def describe_comparison(results: Sequence[Result], scored: Sequence[Result]) -> list[Note]:
-    """Return notes on what runs did not test, on the ranks that are ``scored``, and on differences between plans."""
-    plans = [Planned(one.settings, one.seed, one.asked, one.taken) for one in results if one.taken]
-    return [*describe_untested(results), *describe_scored_ranks(results, scored), *describe_differences(plans)]
+def describe_comparison(results: Sequence[Result], scored_results: Sequence[Result]) -> list[Note]:
+    """Return notes on settings that the runs did not test, on the scored ranks, and on differences between plans."""
+    plans = [Planned(result.settings, result.seed, result.asked, result.taken) for result in results if result.taken]
+    return [*describe_untested(results), *describe_scored_ranks(results, scored_results), *describe_differences(plans)]
 
 
 def _undo_personalising(result: Result) -> Result:
@@ -206,59 +225,69 @@ def _undo_personalising(result: Result) -> Result:
 
 
 def _tabulate(results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Table:
-    chosen = [result for result in results if layout.includes(result)]
-    names = sorted(measured(chosen))
+    """Return the table of the results for a layout, still without notes and without the unpersonalised means."""
+    included_results = [result for result in results if layout.includes(result)]
+    names = sorted(measured(included_results))
     is_metric_given = bool(layout.metric)
     layout = layout._replace(metric=layout.metric or next((name for name in METRICS if name in names), "loss"))
-    lacking = [result for result in chosen if result.ranks and layout.metric not in measured([result])]
-    # Only runs with a backdoor have its success. But a default must not leave out runs with another kind of target.
-    if lacking and not (is_metric_given and layout.metric in names):
-        where = ", ".join(f"{name}={value}" for name, value in lacking[0].settings.items())
-        is_unstored = layout.metric == AUC and not lacking[0].graph
+    runs_without_metric = [
+        result for result in included_results if result.ranks and layout.metric not in measured([result])
+    ]
+    # A requested metric, such as a backdoor's success, may exist in only some runs. But a default metric must not leave
+    # out runs with another kind of target.
+    if runs_without_metric and not (is_metric_given and layout.metric in names):
+        label = ", ".join(f"{name}={value}" for name, value in runs_without_metric[0].settings.items())
+        is_unstored = layout.metric == AUC and not runs_without_metric[0].graph
         remedy = " An earlier release stored no AUC, so repeat the study with another --out." * is_unstored
-        raise ConfigError(f"runs with {where} have no {layout.metric!r}. The study has: {', '.join(names)}.{remedy}")
-    others = [name for name in over if name not in (*layout.rows, layout.columns)]
+        raise ConfigError(f"runs with {label} have no {layout.metric!r}. The study has: {', '.join(names)}.{remedy}")
+    other_settings = [name for name in over if name not in (*layout.rows, layout.columns)]
     candidates = defaultdict[tuple[Row, str], dict[str, _Sample]](lambda: defaultdict(dict))
-    ended = [result for result in chosen if not result.failed]
-    counted = list(_measure(ended, [result for result in results if not result.failed], layout, _place_reference(over)))
-    for settings, seed, value in counted:
+    unfailed_results = [result for result in included_results if not result.failed]
+    run_values = list(
+        _measure(unfailed_results, [result for result in results if not result.failed], layout, _place_reference(over))
+    )
+    for settings, seed, value in run_values:
         candidates[layout.locate(settings)][settings.get(layout.worst, "")][_pair(settings, seed, layout)] = value
     if not candidates:
         raise ConfigError(
             "the table would be empty: no run with these settings has results. 'dmtl study' says which runs have "
             "failed, and computes the missing ones; --where and --against may also ask for too much."
         )
-    cells, partial = _compute_cells(candidates, chosen, layout)
+    cells, is_partial = _compute_cells(candidates, included_results, layout)
     orders = [[*over[name], ALONE, ""] for name in layout.rows]
     rows = sorted({row for row, _ in cells}, key=lambda row: tuple(map(list.index, orders, row)))
     columns = [value for value in over.get(layout.columns, [""]) if value in layout.where.get(layout.columns, [value])]
-    occurring = {item for settings, _, _ in counted for item in settings.items()}
-    present = {name: [value for value in over[name] if (name, value) in occurring] for name in others}
-    seed_count = len({result.seed for result in chosen})
-    screened = ([one.settings[name] for name in METHOD if name in over] for one in chosen if one.is_variant)
-    variants = sorted({" with ".join(names) or "all runs" for names in screened})
+    occurring_labels = {item for settings, _, _ in run_values for item in settings.items()}
+    other_values = {
+        name: [value for value in over[name] if (name, value) in occurring_labels] for name in other_settings
+    }
+    seed_count = len({result.seed for result in included_results})
+    variant_labels = (
+        [run.settings[name] for name in METHOD if name in over] for run in included_results if run.is_variant
+    )
+    variants = sorted({" with ".join(names) or "all runs" for names in variant_labels})
     return Table(
         layout,
         tuple(rows),
         tuple(columns),
         cells,
-        present,
+        other_values,
         seed_count,
-        partial,
+        is_partial,
         variants=variants,
-        test_sets=sorted({one.test_set for one in chosen}),
+        test_sets=sorted({run.test_set for run in included_results}),
     )
 
 
-def _place_reference(over: Mapping[str, Sequence[str]]) -> str:
+def _place_reference(grid_values: Mapping[str, Sequence[str]]) -> str:
     """Return the setting among whose values learning alone is listed."""
-    return "algorithm" if "algorithm" in over else "screen"
+    return "algorithm" if "algorithm" in grid_values else "screen"
 
 
 def _pair(settings: Mapping[str, str], seed: int, layout: Layout) -> tuple[Any, ...]:
-    """Return what a run has in common with the runs of other rows to which it is compared."""
-    shown = (*layout.rows, layout.columns, layout.worst)
-    return seed, *(value for name, value in settings.items() if name not in shown)
+    """Return the key by which a run is paired with runs of other rows, which is its seed and the averaged settings."""
+    layout_settings = (*layout.rows, layout.columns, layout.worst)
+    return seed, *(value for name, value in settings.items() if name not in layout_settings)
 
 
 def _compute_cells(
@@ -266,84 +295,92 @@ def _compute_cells(
 ) -> tuple[dict[tuple[Row, str], Cell], bool]:
     """Return the cells, and whether some leave out runs that their competitors lack.
 
-    Each cell has a sample for each value of ``layout.worst``. A run that fails by its seed takes that seed from no
-    other cell, since it may well be the hardest one.
+    Each cell has a sample for each value of ``layout.worst``. If a run fails on only some seeds, the other cells keep
+    those seeds, since they may well be the hardest ones.
     """
-    possible = {tuple(result.settings.values()) for result in results if not result.failed}
-    unlucky = defaultdict[tuple[Row, str], set[tuple[Any, ...]]](set)
+    feasible_combinations = {tuple(result.settings.values()) for result in results if not result.failed}
+    failed_pairs = defaultdict[tuple[Row, str], set[tuple[Any, ...]]](set)
     for result in results:
-        if result.failed and tuple(result.settings.values()) in possible:
-            unlucky[layout.locate(result.settings)].add(_pair(result.settings, result.seed, layout))
+        if result.failed and tuple(result.settings.values()) in feasible_combinations:
+            failed_pairs[layout.locate(result.settings)].add(_pair(result.settings, result.seed, layout))
     sign = find_sign(layout.metric)
     groups = defaultdict[tuple[Row, str], dict[tuple[Row, str], tuple[str, _Sample]]](dict)
-    for (row, column), by_value in candidates.items():
-        errors = [sign * np.mean([*sample.values()]) for sample in by_value.values()]
-        groups[layout.group_of(row), column][row, column] = [*by_value.items()][np.argmax(errors)]
+    for (row, column), samples in candidates.items():
+        errors = [sign * np.mean([*sample.values()]) for sample in samples.values()]
+        groups[layout.group_of(row), column][row, column] = [*samples.items()][np.argmax(errors)]
     failures = Counter(layout.locate(result.settings) for result in results if result.failed)
     cells = dict.fromkeys(failures, Cell(np.nan, np.nan))
-    partial = False
+    is_partial = False
     for group in groups.values():
-        common = set.intersection(*({*sample, *unlucky[position]} for position, (_, sample) in group.items()))
-        rivals = {}
-        for position, (worst, sample) in group.items():
-            shared = {pair: value for pair, value in sample.items() if pair in common} or sample
-            partial |= len(shared) < len(sample)
-            means = _average_by_seed(shared)
-            diverged = [value for value in sample.values() if np.isinf(value)]
-            cells[position] = interval(diverged[:1] or means)._replace(worst=worst, seeds=len(means))
-            if not diverged:
-                rivals[position] = means
-        is_paired = common and not any(unlucky[position] for position in group)
-        if is_paired and (best := _find_best(rivals, layout.metric)):
-            cells[best] = cells[best]._replace(best=True)
+        common_pairs = set.intersection(
+            *({*sample, *failed_pairs[position]} for position, (_, sample) in group.items())
+        )
+        seed_means = {}
+        for position, (worst_value, sample) in group.items():
+            paired_sample = {pair: value for pair, value in sample.items() if pair in common_pairs} or sample
+            is_partial |= len(paired_sample) < len(sample)
+            means = _average_by_seed(paired_sample)
+            infinite_values = [value for value in sample.values() if np.isinf(value)]
+            cells[position] = interval(infinite_values[:1] or means)._replace(worst=worst_value, seeds=len(means))
+            if not infinite_values:
+                seed_means[position] = means
+        is_paired = common_pairs and not any(failed_pairs[position] for position in group)
+        if is_paired and (best_position := _find_best(seed_means, layout.metric)):
+            cells[best_position] = cells[best_position]._replace(best=True)
     counts = Counter(layout.locate(result.settings) for result in results)
-    beyond = {layout.locate(result.settings) for result in results if result.beyond}
-    unconverged = {layout.locate(result.settings) for result in results if result.unconverged}
+    positions_beyond_guarantee = {layout.locate(result.settings) for result in results if result.beyond}
+    unconverged_positions = {layout.locate(result.settings) for result in results if result.unconverged}
     for position, cell in cells.items():
-        marked = cell._replace(beyond=position in beyond, unconverged=position in unconverged)
-        cells[position] = marked._replace(failed=failures[position], runs=counts[position])
-    return cells, partial
+        marked_cell = cell._replace(
+            beyond=position in positions_beyond_guarantee, unconverged=position in unconverged_positions
+        )
+        cells[position] = marked_cell._replace(failed=failures[position], runs=counts[position])
+    return cells, is_partial
 
 
 class Places(NamedTuple):
-    """The mean place of each row over the columns."""
+    """The mean place of each row in the rankings of the columns."""
 
     mean: Mapping[str, float]
-    """row -> mean place, 1 for the best, in that order"""
+    """The mean place of each row, where 1 is the best. The rows are sorted from best to worst."""
     critical: float
-    """least difference of two mean places that is none of chance at the 5 % level"""
+    """The smallest difference between two mean places that is significant at the 5 % level."""
 
 
 def places(table: Table) -> Places:
-    """Return the mean places of the rows, for columns that are data sets.
+    """Rank the rows within each column, which is a data set, and return their mean places.
 
     The critical difference is that of Nemenyi's test: Demsar, "Statistical comparisons of classifiers over multiple
-    data sets", JMLR 7, 2006. All cells must be there.
+    data sets", JMLR 7, 2006. No cell may be missing.
     """
     from scipy.stats import rankdata, studentized_range
 
-    if missing := next(
+    if missing_cell := next(
         ((row, column) for row in table.rows for column in table.columns if (row, column) not in table.cells), None
     ):
-        raise ConfigError(f"{', '.join(missing[0])!r} has no results on {missing[1]!r}, so places cannot be compared.")
+        raise ConfigError(
+            f"{', '.join(missing_cell[0])!r} has no results on {missing_cell[1]!r}, so places cannot be compared."
+        )
     sign = find_sign(table.layout.metric)
     means = np.array([[sign * table.cells[row, column].mean for column in table.columns] for row in table.rows])
     mean_places = rankdata(means, axis=0).mean(axis=1)
-    count, sets = means.shape
-    critical = float(
-        studentized_range.ppf(LEVEL, count, np.inf) / np.sqrt(2) * np.sqrt(count * (count + 1) / (6 * sets))
+    row_count, data_set_count = means.shape
+    critical_difference = float(
+        studentized_range.ppf(LEVEL, row_count, np.inf)
+        / np.sqrt(2)
+        * np.sqrt(row_count * (row_count + 1) / (6 * data_set_count))
     )
     order = np.argsort(mean_places, kind="stable")
-    return Places({", ".join(table.rows[row]): float(mean_places[row]) for row in order}, critical)
+    return Places({", ".join(table.rows[row]): float(mean_places[row]) for row in order}, critical_difference)
 
 
 def measured(results: Iterable[Result]) -> set[str]:
-    """Return the names of all metrics."""
+    """Return the names of all metrics that occur in the results."""
     return {name for result in results for metrics in result.ranks.values() for name in metrics}
 
 
 def interval(values: Sequence[float]) -> Cell:
-    """Return the mean of the seeds' values with its interval."""
+    """Return a cell with the mean of the seeds' values and half the width of its confidence interval."""
     from scipy.stats import t
 
     means = np.array(values)
@@ -353,71 +390,85 @@ def interval(values: Sequence[float]) -> Cell:
     return Cell(float(means.mean()), float(spread))
 
 
-def check_layout(layout: Layout, over: Mapping[str, Sequence[str]], with_reference: bool) -> None:
+def check_layout(layout: Layout, grid_values: Mapping[str, Sequence[str]], with_reference: bool) -> None:
     """Raise ConfigError if the layout names a setting or a value that the study does not have, or a setting twice."""
-    shown = [name for name in (*layout.rows, layout.columns, layout.worst) if name]
-    for name in (*shown, *layout.where, *layout.against):
-        if name not in over:
-            raise ConfigError(f"the study does not vary {name!r}. It varies: {', '.join(over)}.")
-        if shown.count(name) > 1:
+    layout_settings = [name for name in (*layout.rows, layout.columns, layout.worst) if name]
+    for name in (*layout_settings, *layout.where, *layout.against):
+        if name not in grid_values:
+            raise ConfigError(f"the study does not vary {name!r}. It varies: {', '.join(grid_values)}.")
+        if layout_settings.count(name) > 1:
             raise ConfigError(f"{name!r} is named twice. Give it to only one of --rows, --columns and --worst.")
-    named = [(name, value) for name, values in layout.where.items() for value in values]
-    for name, value in (*named, *layout.against.items()):
-        allowed = [*over[name], ALONE] if with_reference and name == _place_reference(over) else over[name]
-        if value not in allowed:
-            raise ConfigError(f"the study has no {name}={value}. Its values of {name} are: {'; '.join(allowed)}.")
+    filter_pairs = [(name, value) for name, values in layout.where.items() for value in values]
+    for name, value in (*filter_pairs, *layout.against.items()):
+        allowed_values = (
+            [*grid_values[name], ALONE]
+            if with_reference and name == _place_reference(grid_values)
+            else grid_values[name]
+        )
+        if value not in allowed_values:
+            raise ConfigError(
+                f"the study has no {name}={value}. Its values of {name} are: {'; '.join(allowed_values)}."
+            )
 
 
-def _measure(chosen: Sequence[Result], results: Sequence[Result], layout: Layout, reference: str) -> Iterator[_Figure]:
-    """Yield the figures of the ``chosen`` runs that have the metric, and those of learning alone if that has a row.
+def _measure(
+    included_results: Sequence[Result], results: Sequence[Result], layout: Layout, baseline_setting: str
+) -> Iterator[_Figure]:
+    """Yield the settings, seed and value of each included run that has the metric.
+
+    The values of learning alone are yielded as well if the table has a row for it.
 
     With ``layout.against`` a rank's value is its difference from a partner among all ``results``, at the ranks that are
     honest in both. A run without a partner is left out.
     """
     partners = {(result.seed, *result.settings.values()): result.ranks for result in results}
-    worst = find_sign(layout.metric) * np.inf
-    if reference in layout.rows and not layout.against and layout.metric not in COSTS:
-        yield from _measure_alone(chosen, layout, reference)
-    for result in chosen:
+    worst_value = find_sign(layout.metric) * np.inf
+    if baseline_setting in layout.rows and not layout.against and layout.metric not in COSTS:
+        yield from _measure_alone(included_results, layout, baseline_setting)
+    for result in included_results:
         settings = result.settings
         values = _select(result.ranks, layout.metric)
         if layout.against:
             partner = partners.get((result.seed, *{**settings, **layout.against}.values()))
-            if layout.against.get(reference) == ALONE:
+            if layout.against.get(baseline_setting) == ALONE:
                 partner = result.alone or None
             if partner is None:
                 continue
             if result.ranks and not partner:
-                yield settings, result.seed, -worst
-            theirs = _select(partner, layout.metric)
-            values = {rank: value - theirs[rank] for rank, value in values.items() if rank in theirs}
+                yield settings, result.seed, -worst_value
+            partner_values = _select(partner, layout.metric)
+            values = {rank: value - partner_values[rank] for rank, value in values.items() if rank in partner_values}
         if values or not result.ranks:
-            yield settings, result.seed, combine_ranks([*values.values()], layout) if values else worst
+            yield settings, result.seed, combine_ranks([*values.values()], layout) if values else worst_value
 
 
-def _measure_alone(chosen: Sequence[Result], layout: Layout, reference: str) -> Iterator[_Figure]:
-    """Yield the figures of learning alone. Each method has a baseline with its own training, and the best counts."""
-    labels = {name: "" for name in METHOD if name in layout.rows} | {reference: ALONE}
+def _measure_alone(included_results: Sequence[Result], layout: Layout, baseline_setting: str) -> Iterator[_Figure]:
+    """Yield the values of learning alone. Each method has a baseline with its own training, and the best counts."""
+    labels = {name: "" for name in METHOD if name in layout.rows} | {baseline_setting: ALONE}
 
-    def locate(result: Result) -> tuple[tuple[str, str], ...]:
+    def make_cell_key(result: Result) -> tuple[tuple[str, str], ...]:
         return tuple({**result.settings, **labels}.items())
 
     # A diverged run does not know its honest ranks.
-    honest = {(locate(result), result.seed): result.ranks for result in chosen if result.ranks}
-    by_method = defaultdict[tuple[tuple[str, str], ...], dict[Row, dict[int, float]]](lambda: defaultdict(dict))
-    for result in chosen:
+    honest_ranks = {(make_cell_key(result), result.seed): result.ranks for result in included_results if result.ranks}
+    baselines_by_cell = defaultdict[tuple[tuple[str, str], ...], dict[Row, dict[int, float]]](lambda: defaultdict(dict))
+    for result in included_results:
         values = _select(result.alone, layout.metric)
-        ranks = honest.get((locate(result), result.seed), values)
-        if own := [value for rank, value in values.items() if rank in ranks]:
-            by_method[locate(result)][tuple(result.settings.values())][result.seed] = combine_ranks(own, layout)
+        ranks = honest_ranks.get((make_cell_key(result), result.seed), values)
+        if honest_values := [value for rank, value in values.items() if rank in ranks]:
+            baselines_by_cell[make_cell_key(result)][tuple(result.settings.values())][result.seed] = combine_ranks(
+                honest_values, layout
+            )
     sign = find_sign(layout.metric)
-    for settings, baselines in by_method.items():
-        best = min(baselines.values(), key=lambda by_seed: (-len(by_seed), sign * np.mean([*by_seed.values()])))
-        yield from ((dict(settings), seed, value) for seed, value in best.items())
+    for settings, baselines in baselines_by_cell.items():
+        best_baseline = min(
+            baselines.values(), key=lambda seed_values: (-len(seed_values), sign * np.mean([*seed_values.values()]))
+        )
+        yield from ((dict(settings), seed, value) for seed, value in best_baseline.items())
 
 
 def _select(ranks: Ranks, metric: str) -> dict[int, float]:
-    """Return the value of each rank that has the metric; NaN where it is not finite."""
+    """Return the value of each rank that has the metric. A value that was not finite is NaN."""
     return {rank: float(np.array(metrics[metric], float)) for rank, metrics in ranks.items() if metric in metrics}
 
 
@@ -433,36 +484,40 @@ def find_sign(metric: str) -> int:
 
 
 def _average_by_seed(sample: _Sample) -> list[float]:
-    """Return the mean of each seed, in their order; all runs count alike."""
+    """Return the mean of each seed's runs, in the order of the seeds. All runs have the same weight."""
     runs = defaultdict[int, list[float]](list)
     for (seed, *_), value in sample.items():
         runs[seed].append(value)
     return [float(np.mean(runs[seed])) for seed in sorted(runs)]
 
 
-def _find_best(seeds: Mapping[tuple[Row, str], Sequence[float]], metric: str) -> tuple[Row, str] | None:
-    """Return the position of the best cell, if it is better than each other one beyond chance."""
+def _find_best(seed_means: Mapping[tuple[Row, str], Sequence[float]], metric: str) -> tuple[Row, str] | None:
+    """Return the position of the best cell if it is significantly better than every other, or else None."""
     from scipy.stats import t
 
     errors = {
         position: find_sign(metric) * np.array(values)
-        for position, values in seeds.items()
+        for position, values in seed_means.items()
         if np.isfinite(values).all()
     }
     if len(errors) < 2:
         return None
-    best = min(errors, key=lambda position: errors[position].mean())
-    differences = np.array([errors[position] - errors[best] for position in errors if position != best])
-    count = differences.shape[1]
-    if count < 2 or not differences.any(axis=1).all():
+    best_position = min(errors, key=lambda position: errors[position].mean())
+    differences = np.array(
+        [errors[position] - errors[best_position] for position in errors if position != best_position]
+    )
+    seed_count = differences.shape[1]
+    if seed_count < 2 or not differences.any(axis=1).all():
         return None
     with np.errstate(divide="ignore"):  # A difference may be the same on every seed.
-        chances = t.sf(differences.mean(axis=1) * np.sqrt(count) / differences.std(axis=1, ddof=1), count - 1)
+        p_values = t.sf(
+            differences.mean(axis=1) * np.sqrt(seed_count) / differences.std(axis=1, ddof=1), seed_count - 1
+        )
     # The tests are two-sided, because the data have chosen which cell is the best.
-    return best if pass_holm(2 * chances) else None
+    return best_position if pass_holm(2 * p_values) else None
 
 
-def pass_holm(chances: ArrayLike) -> bool:
+def pass_holm(p_values: ArrayLike) -> bool:
     """Return whether all these p-values are significant after Holm's correction."""
-    ascending = np.sort(chances)
-    return bool((ascending * np.arange(len(ascending), 0, -1)).max() < 1 - LEVEL)
+    sorted_p_values = np.sort(p_values)
+    return bool((sorted_p_values * np.arange(len(sorted_p_values), 0, -1)).max() < 1 - LEVEL)

@@ -48,25 +48,25 @@ __all__ = [
 ]
 
 BEYOND = "beyond the guarantee of the screen or method"
-"""What the mark of a cell means."""
+"""The meaning of the mark "(!)" in a cell."""
 UNCONVERGED = "not converged in at least one of the runs"
 PERSONALISED = "personalised by a last step; in brackets, the method's own models"
 _MARKS = {"beyond": ("(!)", f"{BEYOND} in at least one of the runs"), "unconverged": ("(u)", UNCONVERGED)}
 """The sign and the meaning of each mark, by its field of ``Cell``."""
 _LATEX_SIGNS = {"(!)": r"\dag{}", "(u)": r"\ddag{}", "[ ]": r"[\,]", "*": "Bold:"}
 _FOOTNOTE_WIDTH = 56
-"""The fewest letters in a line of a footnote in LaTeX, which then fits into a column of a paper."""
+"""The smallest width, in characters, to which a LaTeX footnote is wrapped. It fits into a column of a paper."""
 
 
-def formatted(table: Table, form: str) -> str:
+def formatted(table: Table, format_name: str) -> str:
     """Return the table in one of ``FORMATS``."""
-    if form not in FORMATS:
-        raise ConfigError(f"format is {form!r}. Allowed: {', '.join(FORMATS)}.")
-    return FORMATS[form](table)
+    if format_name not in FORMATS:
+        raise ConfigError(f"format is {format_name!r}. Allowed: {', '.join(FORMATS)}.")
+    return FORMATS[format_name](table)
 
 
 def legend(table: Table, escaped: Callable[[str], str] = texts.visible) -> str:
-    """Return all that is said about the table as one paragraph, for programs and pages."""
+    """Return all notes on the table as one paragraph, for programs and pages."""
     return " ".join(map(escaped, list_legend(table._replace(notes_file=""))))
 
 
@@ -98,11 +98,13 @@ def _list_entries(table: Table) -> list[tuple[str, str]]:
     if any(cell.own is not None for cell in cells):
         entries.append(("[ ]", f"{PERSONALISED}."))
     if any(cell.best for cell in cells):
-        shared = " and ".join(layout.group_of(layout.rows))
-        rivals = f" with the same {shared}" if shared else ""
+        group_settings = " and ".join(layout.group_of(layout.rows))
+        rivals_text = f" with the same {group_settings}" if group_settings else ""
         test = "Wilcoxon's test over ranks" if table.has_former_stars else "paired t-test"
-        doubt = " That test of an earlier release takes ranks as independent, and gives too many stars."
-        entries.append(("*", f"best in its column{rivals} ({test}, Holm; p < 0.05).{doubt * table.has_former_stars}"))
+        caveat = " That test of an earlier release takes ranks as independent, and gives too many stars."
+        entries.append(
+            ("*", f"best in its column{rivals_text} ({test}, Holm; p < 0.05).{caveat * table.has_former_stars}")
+        )
     sentences = []
     if compares_data(table):
         ranking = places(table)
@@ -114,22 +116,23 @@ def _list_entries(table: Table) -> list[tuple[str, str]]:
 
 
 def _name_sharing_cells(table: Table, field: str) -> str:
-    """Return a name for the cells with a mark if a sentence can replace it, and otherwise an empty text.
+    """Return a description of the cells that have the mark ``field``, if it can replace the marks in the cells.
 
-    It can if methods have several cells, and all have the mark, or all but a quarter in one row or column.
+    It can if the methods have several cells and all have the mark, apart from at most a quarter that lie in one row or
+    one column. Otherwise the result is empty.
     """
     cells = {
         (row, column): cell
         for (row, column), cell in table.cells.items()
         if ALONE not in row and (cell.seeds or not cell.failed)
     }
-    spared = [position for position, cell in cells.items() if not getattr(cell, field)]
-    rows = [row for row in table.rows if any(position[0] == row for position in spared)]
-    columns = [column for column in table.columns if any(position[1] == column for position in spared)]
-    if len(cells) < 2 or 4 * len(spared) > len(cells) or min(len(rows), len(columns)) > 1:
+    unmarked_positions = [position for position, cell in cells.items() if not getattr(cell, field)]
+    rows = [row for row in table.rows if any(position[0] == row for position in unmarked_positions)]
+    columns = [column for column in table.columns if any(position[1] == column for position in unmarked_positions)]
+    if len(cells) < 2 or 4 * len(unmarked_positions) > len(cells) or min(len(rows), len(columns)) > 1:
         return ""
     exceptions = [ALONE] * any(ALONE in row for row in table.rows)
-    if spared:
+    if unmarked_positions:
         row_names = join_names([" ".join(filter(None, row)) for row in rows], len(rows))
         column_names = join_names([_name_column(table, column) for column in columns], len(columns))
         if len(columns) == len(table.columns):
@@ -141,14 +144,14 @@ def _name_sharing_cells(table: Table, field: str) -> str:
 
 
 def _name_column(table: Table, column: str) -> str:
-    """Return the head of a column. A number says nothing without the name of its setting."""
+    """Return the heading of a column. A numeric value is prefixed with the name of its setting."""
     if not column:
         return table.layout.metric
     return f"{table.layout.columns}={column}" if column[0].isdigit() else column
 
 
 def describe_others(table: Table) -> list[str]:
-    """Return the notes on all that the cells do not show; only the essential ones if a file has the others."""
+    """Return the notes on facts that the cells do not show. If a file has all notes, they are condensed."""
     layout = table.layout
     notes = []
     if table.test_sets and ("test_" in layout.metric or layout.metric in ("accuracy", "backdoor_success")):
@@ -170,47 +173,47 @@ def describe_others(table: Table) -> list[str]:
 
 
 def condense_notes(notes: Sequence[Note]) -> list[str]:
-    """Return the essential notes, and one sentence with the settings in which the others say that cells differ."""
+    """Return the essential notes, and one sentence that lists the settings in which cells differ by the other notes."""
     settings = dict.fromkeys(note.setting.replace("_", " ") for note in notes if note.setting and not note.is_essential)
     differences = [f"Cells also differ in {join_names([*settings], len(settings))}."] if settings else []
     return [*(note.text for note in notes if note.is_essential), *differences]
 
 
 def describe_shortfall(cell: Cell, seeds: int) -> str:
-    """Return how far a cell falls short of the ``seeds`` of its table; empty if it has all its runs."""
+    """Return a text that counts a cell's failed runs or its share of the ``seeds``. It is empty for a full cell."""
     if cell.failed:
         return f"{cell.failed} of {cell.runs} failed"
     return f"{cell.seeds} of {seeds} seeds" if 0 < cell.seeds < seeds else ""
 
 
 def compares_data(table: Table) -> bool:
-    """Return whether the columns are data sets on which all rows have results, so that places can be compared."""
-    full = all((row, column) in table.cells for row in table.rows for column in table.columns)
-    full = full and not any(cell.failed for cell in table.cells.values())
-    return table.layout.columns == "data" and full and len(table.rows) > 1 and len(table.columns) > 1
+    """Return whether the columns are data sets on which all rows have results, so that the rows can be ranked."""
+    is_complete = all((row, column) in table.cells for row in table.rows for column in table.columns)
+    is_complete = is_complete and not any(cell.failed for cell in table.cells.values())
+    return table.layout.columns == "data" and is_complete and len(table.rows) > 1 and len(table.columns) > 1
 
 
 def markdown(lines: Sequence[Sequence[str]]) -> str:
-    """Return a head and rows as a Markdown table."""
+    """Return a header and rows as a Markdown table."""
     head, *rows = lines
     return "\n".join("| " + " | ".join(line) + " |" for line in (head, ["---"] * len(head), *rows))
 
 
-def aligned(lines: Sequence[Sequence[str]], names: int = 1) -> str:
-    """Return a head and rows as text with aligned columns, the first ``names`` to the left, the others to the right.
+def aligned(lines: Sequence[Sequence[str]], label_count: int = 1) -> str:
+    """Return a header and rows as text. The first ``label_count`` columns are aligned left, and the others right.
 
-    A table that is wider than the terminal becomes several, with the names in each.
+    A table that is wider than the terminal is split into several, each of which repeats the left-aligned columns.
     """
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     parts = []
-    for chosen in divide_columns(widths, names, terminal_width(), gap=2):
-        head, *rows = texts.align([[line[column] for column in chosen] for line in lines], names)
+    for column_indices in divide_columns(widths, label_count, terminal_width(), gap=2):
+        head, *rows = texts.align([[line[column] for column in column_indices] for line in lines], label_count)
         parts.append("\n".join([head, "-" * len(head), *rows]))
     return "\n\n".join(parts)
 
 
 class _CellText(NamedTuple):
-    """The parts of a cell as plain text."""
+    """The parts of a cell as plain text. ``own`` is the mean of the method's own models before personalising."""
 
     mean: str
     spread: str = ""
@@ -224,15 +227,15 @@ class _CellText(NamedTuple):
         return f"{self.mean} {sign} {self.spread}" if self.spread else self.mean
 
     def list_remarks(self) -> list[str]:
-        """Return all that follows the interval and its star."""
+        """Return the texts that follow the interval and its star."""
         return [*[f"[{self.own}]"] * bool(self.own), *[f"({self.shortfall})"] * bool(self.shortfall), *self.marks]
 
 
 def _spell_cells(table: Table) -> list[list[_CellText]]:
-    """Return the cells of each row, without the marks that a sentence replaces."""
+    """Return the texts of the cells of each row, without the marks that a sentence of the legend replaces."""
     signs = {field: sign for field, (sign, _) in _MARKS.items() if not _name_sharing_cells(table, field)}
 
-    def spell(cell: Cell | None) -> _CellText:
+    def format_cell(cell: Cell | None) -> _CellText:
         if cell is None or (cell.failed and not cell.seeds):
             return _CellText("failed" if cell else "-")
         marks = tuple(sign for field, sign in signs.items() if getattr(cell, field))
@@ -240,14 +243,14 @@ def _spell_cells(table: Table) -> list[list[_CellText]]:
         if isinf(cell.mean):
             return _CellText("diverged", shortfall=shortfall, marks=marks)
         mean = _spell_number(cell.mean)
-        own = "" if cell.own is None else _spell_number(cell.own)
-        return _CellText(mean, _spell_spread(cell.spread, mean), cell.best, own, shortfall, marks)
+        unpersonalised_mean = "" if cell.own is None else _spell_number(cell.own)
+        return _CellText(mean, _spell_spread(cell.spread, mean), cell.best, unpersonalised_mean, shortfall, marks)
 
-    return [[spell(table.cells.get((row, column))) for column in table.columns] for row in table.rows]
+    return [[format_cell(table.cells.get((row, column))) for column in table.columns] for row in table.rows]
 
 
 def _spell_number(value: float) -> str:
-    return f"{value:.3g}" if abs(value) >= 1e5 else number(value)  # One digit would not tell counts of bytes apart.
+    return f"{value:.3g}" if abs(value) >= 1e5 else number(value)  # One digit is too coarse for counts of bytes.
 
 
 def _spell_spread(spread: float, mean: str) -> str:
@@ -258,14 +261,16 @@ def _spell_spread(spread: float, mean: str) -> str:
     return rounded if float(rounded) and "e" not in mean and spread < 1e5 else _spell_number(spread)
 
 
-def _list_lines(table: Table, figure: Callable[[_CellText], str], escaped: Callable[[str], str]) -> list[list[str]]:
-    """Return the head and the rows, with their names ``escaped``."""
+def _list_lines(
+    table: Table, format_mean: Callable[[_CellText], str], escape_text: Callable[[str], str]
+) -> list[list[str]]:
+    """Return the header and the rows as lists of texts, with escaped labels and formatted means."""
     head = [*table.layout.rows, *(_name_column(table, column) for column in table.columns)]
     rows = [
-        [*map(escaped, row), *(" ".join([figure(cell), *cell.list_remarks()]) for cell in cells)]
+        [*map(escape_text, row), *(" ".join([format_mean(cell), *cell.list_remarks()]) for cell in cells)]
         for row, cells in zip(table.rows, _spell_cells(table), strict=True)
     ]
-    return [[*map(escaped, head)], *rows]
+    return [[*map(escape_text, head)], *rows]
 
 
 def _text(table: Table) -> str:
@@ -273,11 +278,13 @@ def _text(table: Table) -> str:
 
     To save width, the conditions under which methods compete become headings, and then intervals move to a second line.
     """
-    arrangements = [_arrange(table, headings, stacked) for stacked, headings in product((False, True), repeat=2)]
-    fitting = (body for body in arrangements if "\n\n" not in body and _measure_width(body) <= terminal_width())
+    arrangements = [
+        _arrange(table, has_headings, is_stacked) for is_stacked, has_headings in product((False, True), repeat=2)
+    ]
+    fitting_bodies = (body for body in arrangements if "\n\n" not in body and _measure_width(body) <= terminal_width())
     lines = list_legend(table) + [f"All notes are in {table.notes_file}."] * bool(table.notes_file)
     notes = "".join(f"{fold_to_terminal(texts.visible(line), '  ')}\n" for line in lines)
-    return f"{next(fitting, arrangements[-1])}\n\n{notes}"
+    return f"{next(fitting_bodies, arrangements[-1])}\n\n{notes}"
 
 
 def _measure_width(text: str) -> int:
@@ -288,22 +295,26 @@ def _arrange(table: Table, has_headings: bool, is_stacked: bool) -> str:
     """Return the body of a table as text, in which the means of a column stand below each other."""
     settings = table.layout.rows
     groups = table.layout.group_of(settings)
-    grouping = len(groups) if has_headings and settings[: len(groups)] == groups else 0
+    heading_setting_count = len(groups) if has_headings and settings[: len(groups)] == groups else 0
     columns = [_align_column(cells, is_stacked) for cells in zip(*_spell_cells(table), strict=True)]
     heads = [_name_column(table, column) for column in table.columns]
     widths = [max(len(head), len(column[0][0])) for head, column in zip(heads, columns, strict=True)]
-    lines = [[*settings[grouping:], *map(str.ljust, heads, widths)]]
+    lines = [[*settings[heading_setting_count:], *map(str.ljust, heads, widths)]]
     headings = {}
     for index, row in enumerate(table.rows):
-        if grouping and (index == 0 or row[:grouping] != table.rows[index - 1][:grouping]):
-            headings[len(lines)] = ", ".join(map(" ".join, zip(settings, row[:grouping], strict=False)))
-        names = ["  " * bool(grouping) + row[grouping], *row[grouping + 1 :]]
+        if heading_setting_count and (
+            index == 0 or row[:heading_setting_count] != table.rows[index - 1][:heading_setting_count]
+        ):
+            headings[len(lines)] = ", ".join(map(" ".join, zip(settings, row[:heading_setting_count], strict=False)))
+        names = ["  " * bool(heading_setting_count) + row[heading_setting_count], *row[heading_setting_count + 1 :]]
         means, spreads = zip(*(column[index] for column in columns), strict=True)
         lines.append([*names, *map(str.ljust, means, widths)])
         if "".join(spreads).strip():
             lines.append([""] * len(names) + [*map(str.ljust, spreads, widths)])
     parts = []
-    for part in aligned([[*map(texts.visible, line)] for line in lines], len(settings) - grouping).split("\n\n"):
+    for part in aligned([[*map(texts.visible, line)] for line in lines], len(settings) - heading_setting_count).split(
+        "\n\n"
+    ):
         head, rule, *rows = part.splitlines()
         for position, heading in reversed(headings.items()):
             rows.insert(position - 1, texts.visible(heading))
@@ -312,15 +323,15 @@ def _arrange(table: Table, has_headings: bool, is_stacked: bool) -> str:
 
 
 def _align_column(cells: Sequence[_CellText], is_stacked: bool) -> list[tuple[str, str]]:
-    """Return two lines of equal width for each cell. The second has the interval if it is stacked, and else nothing."""
-    digits = max(len(cell.mean) for cell in cells)
+    """Return two lines of equal width for each cell. The second is blank, or has the interval if ``is_stacked``."""
+    mean_width = max(len(cell.mean) for cell in cells)
     pairs = []
     for cell in cells:
         spread = f"+- {cell.spread}" * bool(cell.spread)
-        figure = " ".join(filter(None, [cell.mean.rjust(digits), spread * (not is_stacked)])) + "*" * cell.is_best
+        figure = " ".join(filter(None, [cell.mean.rjust(mean_width), spread * (not is_stacked)])) + "*" * cell.is_best
         pairs.append((" ".join([figure, *cell.list_remarks()]), spread * is_stacked))
     width = max(len(line) for pair in pairs for line in pair)
-    return [(first.ljust(width), second.ljust(width)) for first, second in pairs]
+    return [(first_line.ljust(width), second_line.ljust(width)) for first_line, second_line in pairs]
 
 
 def _markdown(table: Table) -> str:
@@ -333,68 +344,75 @@ def _markdown(table: Table) -> str:
 def format_html(table: Table) -> str:
     """Return the table and its legend for a page."""
     head, *rows = _list_lines(table, lambda cell: cell.join("±") + "*" * cell.is_best, escape)
-    names = len(table.layout.rows)
+    label_count = len(table.layout.rows)
     lines = ["".join(f'<th scope="col">{text}</th>' for text in head)]
     for row in rows:
-        labels = "".join(f'<th scope="row">{text}</th>' for text in row[:names])
-        lines.append(labels + "".join(f"<td>{text}</td>" for text in row[names:]))
+        labels = "".join(f'<th scope="row">{text}</th>' for text in row[:label_count])
+        lines.append(labels + "".join(f"<td>{text}</td>" for text in row[label_count:]))
     body = "\n".join(f"<tr>{line}</tr>" for line in lines)
-    brief = list_legend(table._replace(notes_file="page"))
-    further = [line for line in list_legend(table._replace(notes_file="")) if line not in brief]
-    notes = f"<p>{'<br>'.join(map(escape, brief))}</p>"
-    notes += f"<details><summary>Further notes</summary><p>{escape(' '.join(further))}</p></details>" * bool(further)
+    essential_notes = list_legend(table._replace(notes_file="page"))
+    further_notes = [line for line in list_legend(table._replace(notes_file="")) if line not in essential_notes]
+    notes = f"<p>{'<br>'.join(map(escape, essential_notes))}</p>"
+    notes += f"<details><summary>Further notes</summary><p>{escape(' '.join(further_notes))}</p></details>" * bool(
+        further_notes
+    )
     return f'<table class="summary">\n{body}\n</table>\n{notes}'
 
 
 def _latex(table: Table) -> str:
     """Return a tabular for booktabs. Its footnotes have the essential notes, and a comment has all."""
     layout = table.layout
-    names = len(layout.rows)
-    count = names + len(table.columns)
-    lines = [f"% {legend(table, texts.latex)}", rf"\begin{{tabular}}{{{'l' * count}}}", r"\toprule"]
+    label_count = len(layout.rows)
+    column_count = label_count + len(table.columns)
+    lines = [f"% {legend(table, texts.latex)}", rf"\begin{{tabular}}{{{'l' * column_count}}}", r"\toprule"]
     if layout.columns:
-        lines.append("& " * names + rf"\multicolumn{{{len(table.columns)}}}{{c}}{{{texts.latex(layout.columns)}}} \\")
-        lines.append(rf"\cmidrule(l){{{names + 1}-{count}}}")
+        lines.append(
+            "& " * label_count + rf"\multicolumn{{{len(table.columns)}}}{{c}}{{{texts.latex(layout.columns)}}} \\"
+        )
+        lines.append(rf"\cmidrule(l){{{label_count + 1}-{column_count}}}")
     head = [*layout.rows, *(column or name_metric(layout.metric) for column in table.columns)]
     lines += [" & ".join(map(texts.latex, head)) + r" \\", r"\midrule"]
     for index, (row, cells) in enumerate(zip(table.rows, _spell_cells(table), strict=True)):
         group = layout.group_of(row)
         is_continued = index > 0 and group == layout.group_of(table.rows[index - 1])
         lines += [r"\addlinespace"] * (index > 0 and not is_continued)
-        repeated = layout.group_of(layout.rows) if is_continued else ()
-        labels = ["" if name in repeated else texts.latex(value) for name, value in zip(layout.rows, row, strict=True)]
+        repeated_settings = layout.group_of(layout.rows) if is_continued else ()
+        labels = [
+            "" if name in repeated_settings else texts.latex(value)
+            for name, value in zip(layout.rows, row, strict=True)
+        ]
         lines.append(" & ".join([*labels, *map(_spell_latex_cell, cells)]) + r" \\")
     lines.append(r"\bottomrule")
     # A footnote that is wider than the table would stretch its last column.
-    plain = _list_lines(table, lambda cell: cell.join("+"), str)
-    width = max(_FOOTNOTE_WIDTH, sum(max(map(len, column)) + 2 for column in zip(*plain[1:], strict=True)))
+    plain_lines = _list_lines(table, lambda cell: cell.join("+"), str)
+    width = max(_FOOTNOTE_WIDTH, sum(max(map(len, column)) + 2 for column in zip(*plain_lines[1:], strict=True)))
     (_, headline), *entries = _list_entries(table)
     metric = name_metric(layout.metric)
     for sign, text in [("", f"{metric[0].upper()}{metric[1:]}: {headline.partition(': ')[2]}"), *entries]:
-        start = _LATEX_SIGNS.get(sign, "")
-        whole = f"{sign}: {text}" if sign and not start else text
-        for line in wrap(whole, width, break_long_words=False, break_on_hyphens=False):
-            footnote = f"{start} {texts.latex(line)}".strip().replace("+-", r"$\pm$")
-            lines.append(rf"\multicolumn{{{count}}}{{l}}{{\footnotesize {footnote}}} \\")
-            start = ""
+        prefix = _LATEX_SIGNS.get(sign, "")
+        entry_text = f"{sign}: {text}" if sign and not prefix else text
+        for line in wrap(entry_text, width, break_long_words=False, break_on_hyphens=False):
+            footnote = f"{prefix} {texts.latex(line)}".strip().replace("+-", r"$\pm$")
+            lines.append(rf"\multicolumn{{{column_count}}}{{l}}{{\footnotesize {footnote}}} \\")
+            prefix = ""
     return "\n".join([*lines, r"\end{tabular}", ""])
 
 
 def _spell_latex_cell(cell: _CellText) -> str:
-    def set_numbers(text: str) -> str:
+    def typeset_exponents(text: str) -> str:
         return re.sub(r"e([+-]\d+)", lambda match: rf" \cdot 10^{{{int(match[1])}}}", text)
 
-    figure = set_numbers(cell.join(r"\pm"))
+    figure = typeset_exponents(cell.join(r"\pm"))
     if cell.mean in ("-", "failed", "diverged"):
         text = cell.mean
     else:
         text = rf"$\mathbf{{{figure}}}$" if cell.is_best else f"${figure}$"
-    text += f" [${set_numbers(cell.own)}$]" * bool(cell.own) + f" ({cell.shortfall})" * bool(cell.shortfall)
+    text += f" [${typeset_exponents(cell.own)}$]" * bool(cell.own) + f" ({cell.shortfall})" * bool(cell.shortfall)
     return text + "".join(rf"\,{_LATEX_SIGNS[sign]}" for sign in cell.marks)
 
 
 def list_cells(table: Table) -> list[dict[str, str | float]]:
-    """Return the settings and the figures of each cell."""
+    """Return a record with the settings and the statistics of each cell."""
     layout = table.layout
     has_marks = any(cell.beyond for cell in table.cells.values())
     has_gaps = any(describe_shortfall(cell, table.seeds) for cell in table.cells.values())
@@ -411,15 +429,19 @@ def list_cells(table: Table) -> list[dict[str, str | float]]:
             record |= {"seeds": cell.seeds, "failed": cell.failed} if has_gaps else {}
             record |= {"unconverged": int(cell.unconverged)} if has_unconverged else {}
             if has_personalised:
-                own = cell.mean if cell.own is None else cell.own
-                record |= {"personalised": int(cell.own is not None), "method_mean": own}
+                unpersonalised_mean = cell.mean if cell.own is None else cell.own
+                record |= {"personalised": int(cell.own is not None), "method_mean": unpersonalised_mean}
             records.append(record)
     return records
 
 
 def _csv(table: Table) -> str:
-    # Programs read the CSV of earlier releases, so the test set that those used adds no note.
-    sentences = [one for one in describe_others(table._replace(notes_file="")) if one != describe_test_sets(["own"])]
+    # Programs read the CSV of earlier releases, so the test set that these releases used gets no note.
+    sentences = [
+        sentence
+        for sentence in describe_others(table._replace(notes_file=""))
+        if sentence != describe_test_sets(["own"])
+    ]
     notes = " ".join(["Worst honest rank of each run."] * table.layout.worst_rank + sentences)
     records = [record | {"note": notes} if notes else record for record in list_cells(table)]
     file = StringIO()
@@ -438,4 +460,4 @@ def _json(table: Table) -> str:
 FORMATS: Mapping[str, Callable[[Table], str]] = MappingProxyType(
     {"text": _text, "markdown": _markdown, "latex": _latex, "csv": _csv, "json": _json}
 )
-"""name -> function"""
+"""The function that formats a table, for the name of each format."""

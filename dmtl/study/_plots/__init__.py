@@ -1,1 +1,1 @@
-"""The figures of a paper for runs and studies: convergence, the optimality gap, and what was learned."""
+"""Figures of runs and studies for a paper, which show convergence, the optimality gap and the learned structure."""

@@ -1,4 +1,4 @@
-"""The numbers that figures need of one run, whether it has a folder or is part of a study."""
+"""The training history ("course") of one run as figures need it, whether the run has a folder or is part of a study."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ from dmtl.runtime.observers import Observer, TrustLog
 CURVES = "curves"
 """The folder in which a study has a file for each run."""
 MOST_RANKS = 200
-"""Beyond so many ranks a drawn graph or matrix cannot be read."""
+"""The largest number of ranks for which a drawn graph or matrix is still legible."""
 MOST_FEATURES = 30
 _LINEAR = ("hinge", "least-squares", "logistic", "negative-binomial", "poisson", "softmax")
 _LARGEST_FILE = 2**28
 
 
 class Member(msgspec.Struct):
-    """A rank at the end of a run."""
+    """The facts about one rank at the end of a run, with its trust in each rank (``sources``) that sends to it."""
 
     rank: int
     label: str
@@ -45,23 +45,23 @@ class Member(msgspec.Struct):
     trust: list[float | None]
     cluster: float | None
     relations: list[float | None] = []
-    """Its relation to each rank that has relations; these are the honest ones with a finite model."""
+    """The similarity of its model to that of each honest rank whose model is finite."""
     weights: list[float] = []
-    """The size of its coefficients for the features that the course names."""
+    """The magnitude of its coefficients for each feature in ``Course.features``."""
 
 
 class Course(msgspec.Struct):
-    """The course and the end of a run."""
+    """The learning curves of a run, and the facts about its ranks at the end."""
 
     curves: dict[str, list[float | None]]
-    """The evaluated "rounds", and the mean of each metric over the honest ranks; None where it is not finite."""
+    """The evaluated "rounds", and each metric's mean over the honest ranks, which is None where it is not finite."""
     members: list[Member] = []
     features: list[str] = []
     """The features with the largest coefficients."""
     selection: str = ""
     """A sentence that counts the features in use."""
     relation: str = ""
-    """What the relations of the members measure."""
+    """The name of the similarity measure in ``Member.relations``."""
     topology: dict[str, Any] = {}
 
     def __post_init__(self) -> None:
@@ -69,11 +69,14 @@ class Course(msgspec.Struct):
             self.curves = {}
         if errors := self.curves.get("test_error"):
             self.curves["accuracy"] = [None if error is None else 1 - error for error in errors]
-        related = sum(bool(member.relations) for member in self.members)
+        related_count = sum(bool(member.relations) for member in self.members)
         for member in self.members:  # Only a damaged file fails here.
-            is_known = all(0 <= rank < MOST_RANKS for rank in (member.rank, *member.sources))
-            is_whole = len(member.relations) in (0, max(related, 2)) and len(member.weights) in (0, len(self.features))
-            if not (is_known and is_whole and len(member.trust) == len(member.sources)):
+            has_valid_ranks = all(0 <= rank < MOST_RANKS for rank in (member.rank, *member.sources))
+            has_valid_lengths = len(member.relations) in (0, max(related_count, 2)) and len(member.weights) in (
+                0,
+                len(self.features),
+            )
+            if not (has_valid_ranks and has_valid_lengths and len(member.trust) == len(member.sources)):
                 raise ValueError(f"the numbers of rank {member.rank} do not fit together")
 
     def write(self, study: Path, key: str) -> None:
@@ -86,7 +89,7 @@ class Course(msgspec.Struct):
 
 
 def load_course(study: Path, key: str) -> Course | None:
-    """Return the course that a study has stored for a run; None if it is missing or damaged."""
+    """Return the course that a study has stored for a run, or None if it is missing or damaged."""
     try:
         return msgspec.json.decode(read_text(_locate(study, key), _LARGEST_FILE), type=Course)
     except (OSError, ValueError):
@@ -105,8 +108,15 @@ def read_course(run: Run) -> Course:
         course.curves["disagreement"] = [*compute_series(run).disagreement]
     if run.size <= MOST_RANKS:
         course.members = [
-            Member(one.rank, one.label, one.byzantine, one.sources, one.trust.tolist(), one.last("cluster"))
-            for one in run.ranks
+            Member(
+                rank_run.rank,
+                rank_run.label,
+                rank_run.byzantine,
+                rank_run.sources,
+                rank_run.trust.tolist(),
+                rank_run.last("cluster"),
+            )
+            for rank_run in run.ranks
         ]
         with suppress(DmtlError, NotImplementedError), checked(refuse_code):  # The run may have no models.
             models = {rank.rank: rank.model for rank in run.honest if rank.model is not None and rank.model.size}
@@ -118,7 +128,7 @@ def read_course(run: Run) -> Course:
 
 
 class CourseLog(Observer):
-    """Records the course of a run whose ranks are all in this process."""
+    """An observer that records the course of a run whose ranks are all in this process."""
 
     def __init__(self, plan: Plan, objective: Callable[[Mat], float] | None = None) -> None:
         """The ``objective`` is a function of the honest ranks' models, which are its columns."""
@@ -136,14 +146,14 @@ class CourseLog(Observer):
         """The last evaluation, which a study need not compute again."""
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
-        """Keep the numbers of the honest ranks; for the first seed also how all ranks judge their neighbours."""
+        """Record the metrics of the honest ranks. For the first seed, also record each rank's trust and cluster."""
         self.newest = evaluation
         round = evaluation.round
         bound = evaluation.nodes[0].algorithm.optimality_gap(evaluation.states[0].model)
-        common = {"rounds": round} | ({} if bound is None else {"bound": bound})
-        for node, state, numbers in zip(evaluation.nodes, evaluation.states, evaluation.numbers, strict=True):
+        common_metrics = {"rounds": round} | ({} if bound is None else {"bound": bound})
+        for node, state, metrics in zip(evaluation.nodes, evaluation.states, evaluation.numbers, strict=True):
             if (rank := node.view.rank) not in self._plan.byzantine:
-                self._rows[rank][round] = {**numbers, **common, "bytes": node.bytes_sent(round)}
+                self._rows[rank][round] = {**metrics, **common_metrics, "bytes": node.bytes_sent(round)}
                 self.models[rank] = state.x
                 if self._objective:
                     self._waiting[round][rank] = np.array(state.x, float)
@@ -151,12 +161,14 @@ class CourseLog(Observer):
             models = self._waiting.pop(round)
             self.objectives[round] = self._objective(np.column_stack([models[rank] for rank in sorted(models)]))
         if self._has_members and round:
-            for node, seen in zip(evaluation.nodes, evaluation.of_all(observe), strict=True):
-                if node.message_shape[0] and np.isfinite(seen["trust"]).any():
-                    self._judged[node.view.rank] = json_value({name: seen.get(name) for name in ("trust", "cluster")})
+            for node, observation in zip(evaluation.nodes, evaluation.of_all(observe), strict=True):
+                if node.message_shape[0] and np.isfinite(observation["trust"]).any():
+                    self._judged[node.view.rank] = json_value(
+                        {name: observation.get(name) for name in ("trust", "cluster")}
+                    )
 
     def finish(self) -> Course:
-        """Return the course so far."""
+        """Return the course that has been recorded so far."""
         plan = self._plan
         config = plan.config
         tables = [
@@ -166,15 +178,19 @@ class CourseLog(Observer):
         course = Course(_average_ranks(tables), topology=dict(config.topology))
         for rank in range(plan.topology.size) if self._has_members else ():
             sources = [*map(int, plan.topology.sources(rank))]
-            judged = self._judged.get(rank, {"trust": [None] * len(sources), "cluster": None})
-            course.members.append(Member(rank, plan.label(rank), rank in plan.byzantine, sources, **judged))
-        names = () if config.features else plan.pool.features
-        _add_models(course, self.models, config.algorithm["name"], config.task or {}, plan.pool.classes, names)
+            trust_and_cluster = self._judged.get(rank, {"trust": [None] * len(sources), "cluster": None})
+            course.members.append(Member(rank, plan.label(rank), rank in plan.byzantine, sources, **trust_and_cluster))
+        feature_names = () if config.features else plan.pool.features
+        _add_models(course, self.models, config.algorithm["name"], config.task or {}, plan.pool.classes, feature_names)
         return course
 
 
 class MessageLog(TrustLog):
-    """Logs the status of messages only until each honest rank has used an honest one, and an attacker was heard."""
+    """An observer that logs the status of messages until two facts are established.
+
+    These are that every honest rank has used an honest message, and that a valid message of an attacker has reached an
+    honest rank.
+    """
 
     def __init__(self, plan: Plan) -> None:
         super().__init__()
@@ -183,16 +199,16 @@ class MessageLog(TrustLog):
         self._is_attack_unheard = bool(plan.byzantine)
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
-        """Keep the status of each message, unless earlier ones have settled both questions."""
+        """Record the status of each message, unless honest messages were used and the attack was received already."""
         if not (evaluation.round and evaluation.nodes[0].message_shape[0]):
             return
         if not (self._isolated or self._is_attack_unheard):
             return
         super().on_evaluation(evaluation)
         for view in (node.view for node in evaluation.nodes if node.view.rank not in self._byzantine):
-            seen = self.rounds[view.rank][-1]
+            observation = self.rounds[view.rank][-1]
             for source, code in zip(
-                view.sources, seen["status"] if np.isfinite(seen["trust"]).all() else (), strict=False
+                view.sources, observation["status"] if np.isfinite(observation["trust"]).all() else (), strict=False
             ):
                 if source in self._byzantine:
                     self._is_attack_unheard &= WORDS[code].endswith(("absent", "invalid"))
@@ -201,7 +217,10 @@ class MessageLog(TrustLog):
 
 
 class DisagreementLog(Observer):
-    """Records how far the messages of honest neighbours are apart, which is too slow for every run of a study."""
+    """An observer that records the distances between messages of honest neighbours.
+
+    This is too slow to be done in every run of a study.
+    """
 
     def __init__(self, plan: Plan) -> None:
         self._byzantine = plan.byzantine
@@ -209,25 +228,31 @@ class DisagreementLog(Observer):
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
         """Keep the distance of each honest message that an honest rank has received."""
-        for node, seen in zip(evaluation.nodes, evaluation.of_all(observe), strict=True):
-            for source, age, distance in zip(node.view.sources, seen["age"], seen["distance"], strict=False):
+        for node, observation in zip(evaluation.nodes, evaluation.of_all(observe), strict=True):
+            for source, age, distance in zip(
+                node.view.sources, observation["age"], observation["distance"], strict=False
+            ):
                 if age >= 0 and np.isfinite(distance) and self._byzantine.keys().isdisjoint((node.view.rank, source)):
                     self._distances[evaluation.round].append(distance)
 
     def average(self, round: float) -> float | None:
-        """Return the root mean square distance in a round; None if none was measured."""
+        """Return the root mean square distance in a round, or None if no distance was measured."""
         distances = self._distances[round]
         return float(np.sqrt(np.mean(np.square(distances)))) if distances else None
 
 
 def align(tables: Sequence[Mapping[str, Any]], name: str) -> tuple[Vec, Mat]:
-    """Return all rounds of the tables, and a row of values for each that has ``name``; a last value holds on."""
+    """Return the union of the tables' rounds, and the column ``name`` of each table interpolated at these rounds.
+
+    Tables without that column are skipped. After its last round, a table keeps its last value.
+    """
     rounds = np.unique(np.concatenate([table["rounds"] for table in tables]))
     rows = [np.interp(rounds, table["rounds"], np.array(table[name], float)) for table in tables if name in table]
     return rounds, np.array(rows)
 
 
 def _average_ranks(tables: Sequence[Mapping[str, Any]]) -> dict[str, list[float | None]]:
+    """Return the rounds and the mean curve of each scalar metric, given a table for each rank."""
     names = {name for table in tables for name, column in table.items() if column.ndim == 1} - {"round", "rank", "time"}
     names = {name for name in names if not name.startswith("method_")}  # Only a last evaluation has these.
     with np.errstate(all="ignore"):  # A model under attack may overflow.
@@ -236,32 +261,43 @@ def _average_ranks(tables: Sequence[Mapping[str, Any]]) -> dict[str, list[float 
 
 
 def _add_models(
-    course: Course, models: Mapping[int, Vec], method: str, loss: Mapping[str, Any], classes: int, names: Sequence[str]
+    course: Course,
+    models: Mapping[int, Vec],
+    method: str,
+    loss: Mapping[str, Any],
+    classes: int,
+    feature_names: Sequence[str],
 ) -> None:
-    """Add the relations of the honest ranks' ``models``, and for linear ones the features that they use."""
-    members = [one for one in course.members if one.rank in models and np.abs(models[one.rank]).max() < 1e30]
-    if len(members) < 2 or len({len(models[one.rank]) for one in members}) > 1:
+    """Add the similarities of the honest ranks' ``models`` to a course, and for linear models the features they use."""
+    members = [
+        task_member
+        for task_member in course.members
+        if task_member.rank in models and np.abs(models[task_member.rank]).max() < 1e30
+    ]
+    if len(members) < 2 or len({len(models[task_member.rank]) for task_member in members}) > 1:
         return
-    weights = np.array([models[one.rank] for one in members], float)
+    weights = np.array([models[task_member.rank] for task_member in members], float)
     if loss.get("name") in _LINEAR:
         outputs = max(classes, 1) if loss["name"] == "softmax" else 1
         weights = weights[:, :-outputs] if loss.get("bias", True) else weights
-        sizes = np.linalg.norm(weights.reshape(len(members), -1, outputs), axis=2)
-        largest = np.argsort(-sizes.mean(axis=0), kind="stable")[:MOST_FEATURES]
-        course.features = [names[index] if len(names) == sizes.shape[1] else f"x{index}" for index in largest]
-        course.selection = f"{sizes.any(axis=0).sum():,} of {sizes.shape[1]:,} features are in use."
+        magnitudes = np.linalg.norm(weights.reshape(len(members), -1, outputs), axis=2)
+        top_indices = np.argsort(-magnitudes.mean(axis=0), kind="stable")[:MOST_FEATURES]
+        course.features = [
+            feature_names[index] if len(feature_names) == magnitudes.shape[1] else f"x{index}" for index in top_indices
+        ]
+        course.selection = f"{magnitudes.any(axis=0).sum():,} of {magnitudes.shape[1]:,} features are in use."
         course.relation = "cosine of the coefficients"
-        for member, row in zip(members, sizes[:, largest], strict=True):
+        for member, row in zip(members, magnitudes[:, top_indices], strict=True):
             member.weights = row.tolist()
-    else:  # Networks start at the same weights, which would make all of them look alike.
+    else:  # Neural networks start at the same weights, which would make all of them look alike.
         weights -= weights.mean(axis=0)
         course.relation = "cosine about the mean model"
     products = weights @ weights.T
-    if method == "relationship" and course.features:  # Its covariance of the tasks is the root of these products.
+    if method == "relationship" and course.features:  # Its task covariance is the matrix root of the products.
         vectors, values, _ = np.linalg.svd(weights, full_matrices=False)
         products = vectors * values @ vectors.T
         course.relation = "learned correlation"
-    lengths = np.sqrt(products.diagonal())
+    norms = np.sqrt(products.diagonal())
     with np.errstate(invalid="ignore"):  # A model of zeros has no direction.
-        for member, row in zip(members, products / np.outer(lengths, lengths), strict=True):
+        for member, row in zip(members, products / np.outer(norms, norms), strict=True):
             member.relations = row.tolist()

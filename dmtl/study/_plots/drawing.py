@@ -1,4 +1,4 @@
-"""Draws each kind of figure, and lists the numbers in it."""
+"""Functions that draw each kind of figure, and list the numbers that it shows."""
 
 from __future__ import annotations
 
@@ -59,16 +59,20 @@ class Plot(NamedTuple):
     """A finished figure."""
 
     files: Mapping[str, bytes]
-    """Its content by suffix, with its numbers under ".csv"."""
+    """The content of each file by its suffix. The plotted numbers are under ".csv"."""
     caption: str
     omissions: Sequence[str]
-    """Sentences on the lines that it lacks."""
+    """Sentences that say which lines were left out, and why."""
 
 
 def draw_plot(
-    kind: str, sources: Sequence[Source], suffixes: Sequence[str], metric: str, along: str, width: int
+    kind: str, sources: Sequence[Source], suffixes: Sequence[str], metric: str, x_quantity: str, width: int
 ) -> Plot:
-    """Return a figure that is ``width`` columns wide, or as its panels need for 0; raise ConfigError if it is empty."""
+    """Return a figure that is ``width`` columns of a paper wide, or as wide as its panels need if ``width`` is 0.
+
+    Curves are drawn over ``x_quantity``, which is "rounds" or "bytes". Raises ConfigError if the figure would be empty
+    or have too many panels.
+    """
     optional_module("report", "matplotlib", "matplotlib", "report")
     from matplotlib import rc_context
 
@@ -81,24 +85,28 @@ def draw_plot(
             f"the figure {kind!r} would have {count} panels. Choose at most {_MOST_PANELS}, in a study by --where."
         )
     courses = {}
-    lacking = defaultdict[str, list[str]](list)
+    omitted_lines = defaultdict[str, list[str]](list)
     for key, seeds in lines.items():
         try:
-            courses[key] = [_get_course(one, kind, metric) for one in (seeds[:1] if kind in _LEARNED else seeds)]
+            courses[key] = [
+                _get_course(seed_source, kind, metric) for seed_source in (seeds[:1] if kind in _LEARNED else seeds)
+            ]
         except ConfigError as error:  # A line of the remaining seeds would flatter its method.
-            lacking[str(error)].append(_name_line(key))
-    omissions = [f"Left out {list_some([*map(repr, names)], 3)}: {why}." for why, names in lacking.items()]
+            omitted_lines[str(error)].append(_name_line(key))
+    omissions = [f"Left out {list_some([*map(repr, names)], 3)}: {reason}." for reason, names in omitted_lines.items()]
     if not courses:
         raise ConfigError(f"the figure {kind!r} would be empty. {' '.join(omissions) or 'No run has results.'}")
-    beyond = {key for key in courses if any(source.beyond for source in lines[key])}
+    lines_beyond_guarantee = {key for key in courses if any(source.beyond for source in lines[key])}
     inches = WIDTHS[width or min(count, 2)]
     with rc_context(PAPER_STYLE):
         if kind in _LEARNED:
-            figure, records, notes = _draw_learned(kind, courses, beyond, inches)
+            figure, records, notes = _draw_learned(kind, courses, lines_beyond_guarantee, inches)
             notes += ["Of several seeds the first is shown."] * any(len(seeds) > 1 for seeds in lines.values())
         else:
-            figure, records, notes = _draw_convergence(courses, lines, beyond, metric, along, inches)
-        notes += [f"{'(!)' if kind in _LEARNED else 'Ringed'}: {BEYOND}."] * bool(beyond)
+            figure, records, notes = _draw_convergence(
+                courses, lines, lines_beyond_guarantee, metric, x_quantity, inches
+            )
+        notes += [f"{'(!)' if kind in _LEARNED else 'Ringed'}: {BEYOND}."] * bool(lines_beyond_guarantee)
         for remark in sorted({source.remark for source in sources} - {""}):
             if names := [_name_line(key) for key in courses if any(source.remark == remark for source in lines[key])]:
                 notes.append(f"{list_some([*map(repr, names)], 3)}: {remark}.")
@@ -117,7 +125,7 @@ def _name_line(key: tuple[str, str]) -> str:
 
 
 def _get_course(source: Source, kind: str, metric: str) -> Course:
-    """Return the course of a run if it has what the figure shows."""
+    """Return the course of a run. Raise ConfigError if it lacks the numbers that the figure shows."""
     course = source.get_course("" if kind in _LEARNED else metric or "loss")
     if kind not in _LEARNED:
         names = [name for name, values in course.curves.items() if np.isfinite(np.array(values, float)).any()]
@@ -131,66 +139,76 @@ def _get_course(source: Source, kind: str, metric: str) -> Course:
 def _draw_convergence(
     courses: Mapping[tuple[str, str], Sequence[Course]],
     sources: Mapping[tuple[str, str], Sequence[Source]],
-    beyond: set[tuple[str, str]],
+    lines_beyond_guarantee: set[tuple[str, str]],
     metric: str,
-    along: str,
+    x_quantity: str,
     width: float,
 ) -> tuple[Figure, Records, list[str]]:
+    """Draw a metric over rounds or bytes, and return the figure, its numbers and the sentences of its caption."""
     panels = [*dict.fromkeys(panel for panel, _ in courses)]
     labels = [*dict.fromkeys(line for _, line in courses)]
-    runs = {panel: [one.curves for key in courses if key[0] == panel for one in courses[key]] for panel in panels}
+    runs = {panel: [course.curves for key in courses if key[0] == panel for course in courses[key]] for panel in panels}
     metrics = {panel: metric or _choose_metric(runs[panel]) for panel in panels}
-    varied = _list_varied([sources[key][0].settings for key in courses])
-    shares_scale = metric == "gap" or (len({*metrics.values()}) == 1 and has_one_unit(metrics[panels[0]], varied))
-    figure, grid = make_panels(panels, width, 2.2, 2.2, shares_scale)
+    varied_settings = _list_varied([sources[key][0].settings for key in courses])
+    has_shared_scale = metric == "gap" or (
+        len({*metrics.values()}) == 1 and has_one_unit(metrics[panels[0]], varied_settings)
+    )
+    figure, grid = make_panels(panels, width, 2.2, 2.2, has_shared_scale)
     all_runs = [curves for panel in panels for curves in runs[panel]]
-    samples = describe_samples(size for curves in all_runs for size in curves.get(SAMPLED_ROWS, ()))
-    is_sampled = bool(samples) and metric not in ("gap", "objective", "disagreement")
+    sampling_note = describe_samples(size for curves in all_runs for size in curves.get(SAMPLED_ROWS, ()))
+    is_sampled = bool(sampling_note) and metric not in ("gap", "objective", "disagreement")
     records: Records = []
-    drawn: dict[str, dict[str, Any]] = {panel: {} for panel in panels}
+    points_by_panel: dict[str, dict[str, Any]] = {panel: {} for panel in panels}
     for axes, panel in zip(grid, panels, strict=True):
-        lines = {line: [one.curves for one in seeds] for (name, line), seeds in courses.items() if name == panel}
-        shown = metrics[panel]
-        records += _draw_alone(axes, panel, {line: sources[panel, line] for line in lines}, shown, labels)
+        lines = {line: [course.curves for course in seeds] for (name, line), seeds in courses.items() if name == panel}
+        panel_metric = metrics[panel]
+        records += _draw_alone(axes, panel, {line: sources[panel, line] for line in lines}, panel_metric, labels)
         for line, seeds in lines.items():
-            name = "bound" if shown == "gap" and any("gap" not in curves for curves in seeds) else shown
-            points = drawn[panel][line] = _average_seeds(seeds, name)
+            name = "bound" if panel_metric == "gap" and any("gap" not in curves for curves in seeds) else panel_metric
+            points = points_by_panel[panel][line] = _average_seeds(seeds, name)
             if is_sampled and any(SAMPLED_ROWS in curves for curves in seeds):
                 points[SAMPLED_ROWS] = align(seeds, SAMPLED_ROWS)[1].max(axis=0)[: len(points["mean"])]
-            label = line + " (certificate)" * (name != shown)
+            label = line + " (certificate)" * (name != panel_metric)
             label += " (diverged or failed)" * (not all(source.losses for source in sources[panel, line]))
-            _draw_line(axes, points, along, label, labels.index(line))
+            _draw_line(axes, points, x_quantity, label, labels.index(line))
             facts = {
                 "panel": panel,
                 "line": line,
                 "metric": name,
                 "seeds": len(seeds),
-                "beyond_guarantee": int((panel, line) in beyond),
+                "beyond_guarantee": int((panel, line) in lines_beyond_guarantee),
             }
             records += [facts | dict(zip(points, row, strict=True)) for row in zip(*points.values(), strict=True)]
         style_axes(axes)
-        axes.set(xlabel=_AXES[along], ylabel=_AXES.get(shown, literal(metric_text(shown))))
-        _scale_horizontally(axes, [points[along] for points in drawn[panel].values()], along)
-        if shares_scale and (position := axes.get_subplotspec()) and not position.is_first_col():
+        axes.set(xlabel=_AXES[x_quantity], ylabel=_AXES.get(panel_metric, literal(metric_text(panel_metric))))
+        _scale_horizontally(axes, [points[x_quantity] for points in points_by_panel[panel].values()], x_quantity)
+        if has_shared_scale and (position := axes.get_subplotspec()) and not position.is_first_col():
             axes.set_ylabel("")
     for axes, panel in zip(grid, panels, strict=True):  # A shared axis can be scaled only once all lines are drawn.
-        shown = metrics[panel]
-        if shown == "gap":
+        panel_metric = metrics[panel]
+        if panel_metric == "gap":
             axes.set_yscale("log")
-        elif shown != "accuracy":
+        elif panel_metric != "accuracy":
             choose_scale(axes)
-    leaves_axes = False
+    has_clipped_curves = False
     for axes, panel in zip(grid, panels, strict=True):
-        if (shown := metrics[panel]) in (*METRICS, "loss", "objective"):
-            leaves_axes |= _limit_rise(axes, [curves[shown] for curves in (all_runs if shares_scale else runs[panel])])
-        for line, points in drawn[panel].items():
-            if (panel, line) in beyond:
-                last = np.flatnonzero(points["mean"] <= axes.get_ylim()[1])[-1:]
-                draw_rings(axes, points[along][last], points["mean"][last], COLOURS[labels.index(line) % len(COLOURS)])
+        if (panel_metric := metrics[panel]) in (*METRICS, "loss", "objective"):
+            has_clipped_curves |= _limit_rise(
+                axes, [curves[panel_metric] for curves in (all_runs if has_shared_scale else runs[panel])]
+            )
+        for line, points in points_by_panel[panel].items():
+            if (panel, line) in lines_beyond_guarantee:
+                last_visible_index = np.flatnonzero(points["mean"] <= axes.get_ylim()[1])[-1:]
+                draw_rings(
+                    axes,
+                    points[x_quantity][last_visible_index],
+                    points["mean"][last_visible_index],
+                    COLOURS[labels.index(line) % len(COLOURS)],
+                )
     add_legend(figure)
-    notes = _describe_curves(records, along) + ["Errors that explode leave the axes."] * leaves_axes
+    notes = _describe_curves(records, x_quantity) + ["Errors that explode leave the axes."] * has_clipped_curves
     if is_sampled:
-        notes.append(samples)
+        notes.append(sampling_note)
         records = [record | {SAMPLED_ROWS: record.get(SAMPLED_ROWS, 0.0)} for record in records]
     if names := [repr(_name_line(key)) for key in courses if any(source.unconverged for source in sources[key])]:
         notes.append(f"{UNCONVERGED.capitalize()}: {'all' if len(names) == len(courses) else ', '.join(names)}.")
@@ -205,13 +223,20 @@ def _choose_metric(runs: Sequence[Mapping[str, Any]]) -> str:
 def _list_varied(runs: Sequence[Mapping[str, Any]]) -> set[str]:
     """Return the settings in which some runs differ. If a folder lacks its settings, the data may differ too."""
     names = {name for settings in runs for name in settings}
-    return {name for name in names if any(one.get(name) != runs[0].get(name) for one in runs)} if names else {"data"}
+    return (
+        {name for name in names if any(run_settings.get(name) != runs[0].get(name) for run_settings in runs)}
+        if names
+        else {"data"}
+    )
 
 
 def _draw_alone(
     axes: Axes, panel: str, lines: Mapping[str, Sequence[Source]], metric: str, labels: Sequence[str]
 ) -> Records:
-    """Draw learning alone as a level line, or as several if the lines have other honest ranks, rows or training."""
+    """Draw the result of learning alone as a horizontal line, and return its numbers.
+
+    There are several such lines if the curves differ in their honest ranks, their rows or their training.
+    """
     baselines: dict[str, tuple[str, list[float]]] = {}
     for line, seeds in lines.items():
         if all(metric in source.alone for source in seeds):
@@ -219,20 +244,20 @@ def _draw_alone(
             baselines.setdefault(f"{np.mean(values):.3g}", (line, values))
     records = []
     for line, values in baselines.values():
-        look = dict(ALONE_LINE)
-        name = look["label"]
+        style = dict(ALONE_LINE)
+        name = style["label"]
         if len(baselines) > 1:
             name = f"{name} ({line})"
-            look |= {"label": literal(name), "color": COLOURS[labels.index(line) % len(COLOURS)], "linewidth": 0.7}
+            style |= {"label": literal(name), "color": COLOURS[labels.index(line) % len(COLOURS)], "linewidth": 0.7}
         level = float(np.mean(values))
-        axes.axhline(level, **look)
+        axes.axhline(level, **style)
         facts = {"panel": panel, "line": name, "metric": metric, "seeds": len(values), "beyond_guarantee": 0}
         records.append(facts | {"rounds": 0, "bytes": 0.0, "mean": level, "low": min(values), "high": max(values)})
     return records
 
 
-def _scale_horizontally(axes: Axes, lines: Sequence[Vec], along: str) -> None:
-    """Choose the horizontal axis for lines with these rounds or bytes."""
+def _scale_horizontally(axes: Axes, lines: Sequence[Vec], x_quantity: str) -> None:
+    """Set the scale, limits and ticks of the horizontal axis for lines with these rounds or bytes."""
     from matplotlib.ticker import EngFormatter
 
     axes.locator_params(axis="x", nbins=5, integer=True)
@@ -240,62 +265,64 @@ def _scale_horizontally(axes: Axes, lines: Sequence[Vec], along: str) -> None:
     if not ends:
         axes.set_xlim(0, 1)
     elif max(ends) > 30 * min(ends):  # The shortest line would vanish at the left edge.
-        first = min(positions[positions > 0].min(initial=max(ends)) for positions in lines)
-        decades = np.log10(max(ends) / first)
-        axes.set_xscale("symlog", linthresh=10 ** np.ceil(np.log10(first)), linscale=max(1, decades / 4))
+        min_position = min(positions[positions > 0].min(initial=max(ends)) for positions in lines)
+        decades = np.log10(max(ends) / min_position)
+        axes.set_xscale("symlog", linthresh=10 ** np.ceil(np.log10(min_position)), linscale=max(1, decades / 4))
         axes.set_xlim(0, 1.3 * max(ends))
-    if along == "bytes":
+    if x_quantity == "bytes":
         axes.xaxis.set_major_formatter(EngFormatter(sep=""))
 
 
 def _limit_rise(axes: Axes, curves: Sequence[Sequence[float | None]]) -> bool:
-    """Let errors that explode leave the axes at the top, or they would flatten the others; return whether any do."""
-    start = max(curve[0] or 0 for curve in curves)
-    lowest = np.nanmin(np.concatenate([np.array(curve, float) for curve in curves]), initial=start)
-    explodes = bool(0 < lowest < start / 1.01 and axes.get_ylim()[1] > 100 * start)
-    if explodes:
-        axes.set_ylim(lowest / 1.3, 10 * start)
-    return explodes
+    """Limit the vertical axis if errors explode, since they would flatten the others. Return whether any do."""
+    initial_error = max(curve[0] or 0 for curve in curves)
+    min_error = np.nanmin(np.concatenate([np.array(curve, float) for curve in curves]), initial=initial_error)
+    has_exploded = bool(0 < min_error < initial_error / 1.01 and axes.get_ylim()[1] > 100 * initial_error)
+    if has_exploded:
+        axes.set_ylim(min_error / 1.3, 10 * initial_error)
+    return has_exploded
 
 
 def _average_seeds(seeds: Sequence[Mapping[str, Any]], metric: str) -> dict[str, Any]:
-    """Return rounds, bytes, and the mean and the range over seeds; the geometric mean for a gap."""
+    """Return the rounds, the bytes, and a metric's mean and range over seeds. The mean of a gap is geometric."""
     is_gap = metric in ("gap", "bound")
     if is_gap:  # A certificate is infinite until the first is known, and may be rounded to zero.
-        seeds = [{**one, metric: np.log(np.maximum(np.array(one[metric], float), 1e-16))} for one in seeds]
+        seeds = [{**curves, metric: np.log(np.maximum(np.array(curves[metric], float), 1e-16))} for curves in seeds]
     rounds, values = align(seeds, metric)
     with np.errstate(all="ignore"):
         band = np.array([values.mean(axis=0), values.min(axis=0), values.max(axis=0)])
         mean, low, high = np.exp(band) if is_gap else band
-    sent = align(seeds, "bytes")[1].mean(axis=0)
-    points = {"rounds": rounds.astype(int), "bytes": sent, "mean": mean, "low": low, "high": high}
-    is_level = not sent.any() and (mean == mean[0]).all()  # as for 'local:best=true', which takes no steps
-    return {name: column[:1] for name, column in points.items()} if is_level else points
+    bytes_sent = align(seeds, "bytes")[1].mean(axis=0)
+    points = {"rounds": rounds.astype(int), "bytes": bytes_sent, "mean": mean, "low": low, "high": high}
+    is_constant = not bytes_sent.any() and (mean == mean[0]).all()  # For example, 'local:best=true' takes no steps.
+    return {name: column[:1] for name, column in points.items()} if is_constant else points
 
 
-def _draw_line(axes: Axes, points: Mapping[str, Any], along: str, label: str, index: int) -> None:
+def _draw_line(axes: Axes, points: Mapping[str, Any], x_quantity: str, label: str, index: int) -> None:
+    """Draw the mean over seeds as a line, and their range as a band."""
     colour = COLOURS[index % len(COLOURS)]
-    style = STYLES[(index + index // len(COLOURS)) % len(STYLES)]
-    look: dict[str, Any] = {"color": colour, "linestyle": style, "linewidth": 1.3, "label": literal(label)}
-    across = points[along]
+    line_style = STYLES[(index + index // len(COLOURS)) % len(STYLES)]
+    plot_options: dict[str, Any] = {"color": colour, "linestyle": line_style, "linewidth": 1.3, "label": literal(label)}
+    x = points[x_quantity]
     mean, low, high = (np.where(abs(points[name]) < CEILING, points[name], np.nan) for name in ("mean", "low", "high"))
-    if not np.nan_to_num(across).any():
-        axes.axhline(mean[-1], **look)
+    if not np.nan_to_num(x).any():
+        axes.axhline(mean[-1], **plot_options)
         return
-    axes.plot(across, mean, **look)
-    last = np.flatnonzero(np.isfinite(mean))[-1:]
-    axes.plot(across[last], mean[last], ".", color=colour, markersize=4)
-    axes.fill_between(across, low, high, color=colour, alpha=0.15, linewidth=0)
+    axes.plot(x, mean, **plot_options)
+    last_finite_index = np.flatnonzero(np.isfinite(mean))[-1:]
+    axes.plot(x[last_finite_index], mean[last_finite_index], ".", color=colour, markersize=4)
+    axes.fill_between(x, low, high, color=colour, alpha=0.15, linewidth=0)
 
 
-def _describe_curves(records: Records, along: str) -> list[str]:
+def _describe_curves(records: Records, x_quantity: str) -> list[str]:
+    """Return the sentences of the caption of a convergence figure."""
     metrics = {record["metric"] for record in records}
     seeds = sorted({record["seeds"] for record in records} - {1})
     means = "Geometric means" if metrics & {"gap", "bound"} else "Means"
-    ends = {(record["panel"], record["line"]): record[along] for record in records}
+    ends = {(record["panel"], record["line"]): record[x_quantity] for record in records}
     quantities = " and ".join(_AXES.get(name, metric_text(name)) for name in sorted(metrics))
     notes = {
-        f"The {quantities} by {_AXES[along]}.": True,
+        f"The {quantities} by {_AXES[x_quantity]}.": True,
         "Each value is a mean over honest ranks.": not metrics & {"gap", "bound", "objective", "disagreement"},
         "It is the root mean square distance between the messages of honest neighbours.": "disagreement" in metrics,
         "The objective is each line's own, over the honest ranks.": metrics & {"gap", "objective"},
@@ -305,23 +332,28 @@ def _describe_curves(records: Records, along: str) -> list[str]:
         "Learning alone is drawn as a level line at its final value.": not all(ends.values()),
         f"Values above {CEILING:g} are not drawn.": any(CEILING <= record["mean"] < np.inf for record in records),
     }
-    return [note for note, applies in notes.items() if applies]
+    return [note for note, is_relevant in notes.items() if is_relevant]
 
 
 def _draw_learned(
-    kind: str, courses: Mapping[tuple[str, str], Sequence[Course]], beyond: set[tuple[str, str]], width: float
+    kind: str,
+    courses: Mapping[tuple[str, str], Sequence[Course]],
+    lines_beyond_guarantee: set[tuple[str, str]],
+    width: float,
 ) -> tuple[Figure, Records, list[str]]:
-    titles = [_name_line(key) + " (!)" * (key in beyond) for key in courses]
-    features = max(len(seeds[0].features) for seeds in courses.values())
-    figure, grid = make_panels(titles, width, 3.2, 1.5 + 0.09 * features if kind == "features" else 2.8)
+    """Draw task relations, features or trust, and return the figure, its numbers and the sentences of its caption."""
+    titles = [_name_line(key) + " (!)" * (key in lines_beyond_guarantee) for key in courses]
+    feature_count = max(len(seeds[0].features) for seeds in courses.values())
+    figure, grid = make_panels(titles, width, 3.2, 1.5 + 0.09 * feature_count if kind == "features" else 2.8)
     records = []
     for axes, (key, (course,)) in zip(grid, courses.items(), strict=True):
-        facts = {"panel": key[0], "line": key[1], "beyond_guarantee": int(key in beyond)}
+        facts = {"panel": key[0], "line": key[1], "beyond_guarantee": int(key in lines_beyond_guarantee)}
         records += [facts | record for record in _LEARNED[kind].draw(axes, course)]
     return figure, records, [_LEARNED[kind].note]
 
 
 def _draw_relations(axes: Axes, course: Course) -> Records:
+    """Draw the matrix of similarities between the tasks' models, and return its numbers."""
     from scipy.cluster.hierarchy import leaves_list, linkage
 
     members = [member for member in course.members if member.relations]
@@ -330,24 +362,33 @@ def _draw_relations(axes: Axes, course: Course) -> Records:
     order = sorted(leaves_list(linkage(distances, "average")), key=lambda index: members[index].cluster or 0)
     members = [members[index] for index in order]
     matrix = matrix[np.ix_(order, order)]
-    lowest = np.nanmin(matrix, initial=0.9)
-    colours = {"cmap": "RdBu", "vmin": -1} if lowest < 0 else {"cmap": "Blues", "vmin": lowest}
-    _draw_matrix(axes, matrix, members, [_name_task(one) for one in members], course.relation, vmax=1, **colours)
+    min_relation = np.nanmin(matrix, initial=0.9)
+    colours = {"cmap": "RdBu", "vmin": -1} if min_relation < 0 else {"cmap": "Blues", "vmin": min_relation}
+    _draw_matrix(
+        axes, matrix, members, [_name_task(row_member) for row_member in members], course.relation, vmax=1, **colours
+    )
     for border in np.flatnonzero(np.diff([member.cluster or 0 for member in members])):
         axes.axhline(border + 0.5, color="black", linewidth=1)
         axes.axvline(border + 0.5, color="black", linewidth=1)
     return [
-        {"rank": one.rank, "task": one.label, "cluster": one.cluster, "other_rank": other.rank, "relation": value}
-        for one, row in zip(members, matrix, strict=True)
-        for other, value in zip(members, row, strict=True)
+        {
+            "rank": row_member.rank,
+            "task": row_member.label,
+            "cluster": row_member.cluster,
+            "other_rank": column_member.rank,
+            "relation": value,
+        }
+        for row_member, row in zip(members, matrix, strict=True)
+        for column_member, value in zip(members, row, strict=True)
     ]
 
 
 def _draw_features(axes: Axes, course: Course) -> Records:
+    """Draw the magnitude of each task's coefficient for each feature, and return these numbers."""
     members = [member for member in course.members if member.weights]
-    sizes = np.ma.masked_equal([member.weights for member in members], 0).T
+    magnitudes = np.ma.masked_equal([member.weights for member in members], 0).T
     names = [literal(shorten(name, 16)) for name in course.features]
-    _draw_matrix(axes, sizes, members, names, "size of the coefficient", cmap="viridis_r", vmin=0, aspect="auto")
+    _draw_matrix(axes, magnitudes, members, names, "size of the coefficient", cmap="viridis_r", vmin=0, aspect="auto")
     axes.set_title(f"{axes.get_title()}\n{literal(course.selection)}", fontsize=8)
     return [
         {"rank": member.rank, "task": member.label, "feature": name, "size": size}
@@ -357,16 +398,16 @@ def _draw_features(axes: Axes, course: Course) -> Records:
 
 
 def _draw_matrix(
-    axes: Axes, matrix: Any, tasks: Sequence[Member], rows: Sequence[str], label: str, **look: Any
+    axes: Axes, matrix: Any, tasks: Sequence[Member], rows: Sequence[str], label: str, **style: Any
 ) -> None:
-    image = axes.imshow(matrix, interpolation="nearest", **look)
+    image = axes.imshow(matrix, interpolation="nearest", **style)
     axes.figure.colorbar(image, cax=axes.inset_axes((1.04, 0, 0.05, 1)), label=literal(label))
-    columns = [_name_task(task) for task in tasks]
-    for axis, names in ((axes.xaxis, columns), (axes.yaxis, rows)):
-        shown = names if len(names) <= _MOST_NAMES else []
-        axis.set_ticks(range(len(shown)), shown, fontsize=6 if len(shown) <= 20 else 5)
+    column_labels = [_name_task(task) for task in tasks]
+    for axis, names in ((axes.xaxis, column_labels), (axes.yaxis, rows)):
+        tick_labels = names if len(names) <= _MOST_NAMES else []
+        axis.set_ticks(range(len(tick_labels)), tick_labels, fontsize=6 if len(tick_labels) <= 20 else 5)
     axes.tick_params(length=0)
-    axes.tick_params(axis="x", rotation=90 * (len("".join(columns)) > 24))
+    axes.tick_params(axis="x", rotation=90 * (len("".join(column_labels)) > 24))
     axes.set_xlabel("task")
 
 
@@ -375,36 +416,53 @@ def _name_task(member: Member) -> str:
 
 
 def _draw_graph(axes: Axes, course: Course) -> Records:
-    byzantine = tuple(member.rank for member in course.members if member.byzantine)
+    """Draw the graph with the trust on each link, and return these numbers."""
+    byzantine_ranks = tuple(member.rank for member in course.members if member.byzantine)
     ranks = []
-    for one in course.members:  # Numbers fit into the nodes of a small figure, and names would not.
-        table = {"round": np.ones(1), "trust": np.array([one.trust], float)}
+    for receiver in course.members:  # Numbers fit into the nodes of a small figure, and names would not.
+        table = {"round": np.ones(1), "trust": np.array([receiver.trust], float)}
         ranks.append(
-            RankRun(one.rank, str(one.rank), one.byzantine, (*one.sources,), (), True, {}, table, (), True, "", 0, None)
+            RankRun(
+                receiver.rank,
+                str(receiver.rank),
+                receiver.byzantine,
+                (*receiver.sources,),
+                (),
+                True,
+                {},
+                table,
+                (),
+                True,
+                "",
+                0,
+                None,
+            )
         )
     size = 1 + max(rank for member in course.members for rank in (member.rank, *member.sources))
-    run = Run(Path(), {"topology": {"name": "unknown", **course.topology}}, size, tuple(ranks), byzantine, ())
+    run = Run(Path(), {"topology": {"name": "unknown", **course.topology}}, size, tuple(ranks), byzantine_ranks, ())
     title = axes.get_title()
     axes.figure.colorbar(draw_trust(axes, run, "", scale=0.7), ax=axes, shrink=0.8, label=TRUST)
     axes.set_title(title, fontsize=8)
     axes.margins(0.08)
     return [
         {
-            "rank": one.rank,
-            "task": one.label,
+            "rank": receiver.rank,
+            "task": receiver.label,
             "sender": source,
-            "sender_is_byzantine": int(source in byzantine),
+            "sender_is_byzantine": int(source in byzantine_ranks),
             "trust": trust,
         }
-        for one in course.members
-        for source, trust in zip(one.sources, one.trust, strict=True)
+        for receiver in course.members
+        for source, trust in zip(receiver.sources, receiver.trust, strict=True)
     ]
 
 
 class _Learned(NamedTuple):
+    """A kind of figure of the learned structure, with its requirement (``need``) and its caption (``note``)."""
+
     draw: Callable[[Axes, Course], Records]
     field: str
-    """What a ``Member`` must have for it."""
+    """The field of ``Member`` that the figure needs."""
     need: str
     note: str
 

@@ -36,7 +36,7 @@ _PENALTIES: dict[str, Any] = {
     "robust-mtl": penalties.Robust,
     "trace-norm": penalties.LowRank,
 }
-"""The penalty of each method that has the penalty's settings as its own."""
+"""The class of the penalty of each method whose own settings include those of the penalty."""
 _WITH_PRECISION = ("dmtrl", "mocha", "pmtl")
 _SOLVERS = (
     *("central-fista", "central-ista", "central-pnopt", "central-sparsa", "smtl", "dadmm", "extra", "nids", "pg-extra"),
@@ -67,46 +67,52 @@ class Objective:
     """The sum of the honest ranks' losses and of the method's penalty on their models."""
 
     def __init__(self, plan: Plan) -> None:
-        """Raise ConfigError, with a clause that says why, if the run of a CONVEX method has no fixed smooth problem."""
-        if changing := [name for name in ("stream", "tune", "private") if getattr(plan.config, name)]:
-            raise ConfigError(f"--{changing[0]} changes its objective")
+        """Set up the problem of a run with a convex method.
+
+        Raises ConfigError, with a clause that gives the reason, if the run has no fixed problem with smooth losses.
+        """
+        if changing_options := [name for name in ("stream", "tune", "private") if getattr(plan.config, name)]:
+            raise ConfigError(f"--{changing_options[0]} changes its objective")
         if plan.method._sharing is Sharing.SIGNED_MODELS:
             raise ConfigError("a screened penalty gives a posterior mean, and minimises no objective")
         if learns_strength(plan.method):
             raise ConfigError("strength=auto gives a posterior mean, and minimises no objective")
-        honest = [rank for rank in range(plan.topology.size) if rank not in plan.byzantine]
-        tasks = [node.task for node in plan.nodes(honest)]
+        honest_ranks = [rank for rank in range(plan.topology.size) if rank not in plan.byzantine]
+        tasks = [node.task for node in plan.nodes(honest_ranks)]
         if not all(isinstance(task, LinearTask) and isinstance(task, Smooth) for task in tasks):
             raise ConfigError(
                 "a central solution needs a linear model with a smooth loss; try a run with --stop gap=1e-6"
             )
-        self._problem = Problem(tasks, _find_penalty(plan, honest, tasks[0].intercepts))
+        self._problem = Problem(tasks, _find_penalty(plan, honest_ranks, tasks[0].intercepts))
         self._split: Mat | None = None
         self.precision = max(1e-12, 10 * float(np.finfo(plan.config.dtype).eps))
-        """The share of the objective below which differences may be rounding errors."""
+        """The relative difference in the objective below which it may be a rounding error."""
 
     def __call__(self, models: Mat) -> float:
-        """Return the objective of the models (d, T); for a common model, that of their mean."""
+        """Return the objective of the models (d, T). If the tasks share one model, it is evaluated at their mean."""
         return self._problem.objective(self._find_variables(models))
 
     def minimise(self, models: Mat) -> float:
-        """Return the minimum, by FISTA from these models or from 0, until doubling the steps gains nothing."""
+        """Return the minimum, found by FISTA from these models or from 0 until doubling the steps gains nothing."""
         solver = CentralFISTA()
-        last = self._find_variables(models)
-        start = min(np.zeros_like(last), last, key=self._problem.objective)
+        final_point = self._find_variables(models)
+        start = min(np.zeros_like(final_point), final_point, key=self._problem.objective)
         state = solver.begin(self._problem, start)
-        before = np.inf
+        previous_value = np.inf
         for step in range(1, _MOST_STEPS + 1):
             state = solver.move(self._problem, state)
             if step >= 32 and step.bit_count() == 1:
                 value = self._problem.objective(state.w)
-                if abs(before - value) <= self.precision / 10 * max(abs(value), 1):
+                if abs(previous_value - value) <= self.precision / 10 * max(abs(value), 1):
                     return value
-                before = value
+                previous_value = value
         raise ConfigError(f"its central solution has not converged in {_MOST_STEPS:,} steps; give the loss a larger l2")
 
     def _find_variables(self, models: Mat) -> Mat:
-        """Return the point at which the objective is taken. Models of two parts are split by Douglas-Rachford steps."""
+        """Return the point at which the objective is evaluated.
+
+        Models that are sums of two parts are split by Douglas-Rachford steps.
+        """
         penalty = self._problem.penalty
         if isinstance(penalty, _Consensus):
             return _Consensus(_NO_PENALTY).prox(models, 1.0)
@@ -124,7 +130,8 @@ class Objective:
         return parts
 
 
-def _find_penalty(plan: Plan, honest: list[int], intercepts: int) -> Penalty:
+def _find_penalty(plan: Plan, honest_ranks: list[int], intercepts: int) -> Penalty:
+    """Return the penalty that the method of a run puts on the models of the honest ranks."""
     name = plan.config.algorithm["name"]
     method: Any = plan.absolute_method
     penalty = getattr(method, "penalty", None) if name in _SOLVERS else _NO_PENALTY
@@ -141,18 +148,18 @@ def _find_penalty(plan: Plan, honest: list[int], intercepts: int) -> Penalty:
     if plan.changing:
         raise ConfigError("--time-varying changes its objective")
     info = plan.info
-    is_honest = np.isin(info.edges, honest).all(axis=1)
-    edges = np.searchsorted(honest, info.edges[is_honest])
+    is_honest = np.isin(info.edges, honest_ranks).all(axis=1)
+    edges = np.searchsorted(honest_ranks, info.edges[is_honest])
     weights = info.couplings[is_honest]
     if isinstance(penalty, penalties.Fused):
         return OnEdges(penalty.strength * weights, edges)
     if isinstance(penalty, penalties.Laplacian):
-        matrix = Laplacian(len(honest), edges, weights * info.mixing[is_honest]).dense()
+        matrix = Laplacian(len(honest_ranks), edges, weights * info.mixing[is_honest]).dense()
         return OnGraph(penalty.strength, *np.linalg.eigh(matrix))
     if isinstance(penalty, Linked):
         if plan.byzantine:
             raise ConfigError("its penalty is not defined without the Byzantine ranks")
         return free(penalty.linked(info), intercepts)
-    values, vectors = np.linalg.eigh(Laplacian(len(honest), edges, weights).dense())
+    values, vectors = np.linalg.eigh(Laplacian(len(honest_ranks), edges, weights).dense())
     precision = OnGraph(method.strength, values + method.delta, vectors)
     return Free(precision, intercepts) if intercepts else precision

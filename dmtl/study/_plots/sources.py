@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 No rank knows the objective, and no folder has the models of past rounds. But a run gives the same models whenever it is
 repeated, so a figure that needs more than was stored repeats the run in this process. The repetition counts only if it
-has the stored losses. It runs no code that the settings name.
+reproduces the stored losses. It runs no user code that the settings name.
 """
 
 from __future__ import annotations
@@ -39,14 +39,18 @@ _WITHOUT_FILES = {"checkpoint_every": 0, "timeline": False, "trace": False, "for
 
 @dataclass
 class Source:
-    """One run in a figure. The runs of a line differ only in their seed."""
+    """One run in a figure. The runs of a line differ only in their seed.
+
+    The flag ``beyond`` says that the run was beyond the guarantee of its screen or method, and ``powerless`` that its
+    attack had no way to act.
+    """
 
     panel: str
     line: str
     seed: int
     settings: Mapping[str, Any]
     losses: Sequence[float | None]
-    """The last training loss of each honest rank; there are none if the run has diverged."""
+    """The last training loss of each honest rank. The sequence is empty if the run has diverged."""
     beyond: bool
     powerless: bool
     course: Course | None
@@ -57,12 +61,12 @@ class Source:
     is_variant: bool = False
     is_personalised: bool = False
     notes: Sequence[str] = ()
-    """Sentences on all in which the runs of its study differ beside their labels."""
+    """Sentences on the differences between the runs of its study that their labels do not show."""
     unconverged: bool = False
 
     @property
     def remark(self) -> str:
-        """What a figure has to say about the run."""
+        """The remark on the run for the caption of a figure, or an empty string."""
         if not self.losses:
             return "the line ends where a run diverged or failed"
         remarks = {
@@ -70,14 +74,17 @@ class Source:
             "the penalty is its screened variant": self.is_variant,
             "the final models are personalised by a last step": self.is_personalised,
         }
-        return " and ".join(remark for remark, applies in remarks.items() if applies)
+        return " and ".join(remark for remark, is_relevant in remarks.items() if is_relevant)
 
     def get_course(self, metric: str = "") -> Course:
-        """Return the course, and repeat the run if the metric needs that; a ConfigError has a clause on why not."""
+        """Return the course, and repeat the run if the metric was not stored.
+
+        Raises ConfigError, with a clause that gives the reason, if the course cannot be obtained.
+        """
         curves = self.course.curves if self.course else {}
         if not self.losses and metric not in curves:
             raise ConfigError("it diverged or failed")
-        if not self.losses:  # Its last values must not hold on while other seeds continue.
+        if not self.losses:  # The last values of a diverged run must not be carried forward while other seeds continue.
             rounds = [*curves["rounds"], (curves["rounds"][-1] or 0) + 1]
             return Course({name: [*values, None] for name, values in curves.items()} | {"rounds": rounds})
         is_certified = metric == "gap" and np.isfinite(np.array(curves.get("bound", ()), float)).any()
@@ -88,25 +95,26 @@ class Source:
                 raise ConfigError(f"its folder lacks its settings{advice}")
             try:
                 with checked(refuse_code), np.errstate(all="ignore"):
-                    repeated = self._repeat(metric if is_missing else "")
+                    new_course = self._repeat(metric if is_missing else "")
             except (DmtlError, NotImplementedError, np.linalg.LinAlgError) as error:
                 raise ConfigError(str(error).rstrip(".")) from error
             if self.home and not (self.home[0] / CURVES).is_symlink():
-                with suppress(ResultsError):  # The folder may be somebody else's.
-                    repeated.write(*self.home)
-            return repeated
+                with suppress(ResultsError):  # The folder might not be writable.
+                    new_course.write(*self.home)
+            return new_course
         return self.course
 
     def _repeat(self, metric: str) -> Course:
+        """Repeat the run in this process, check it against the stored losses, and return its course with ``metric``."""
         config = load(self.settings)
-        needs_objective = metric in ("gap", "objective")
-        if needs_objective and config.algorithm["name"] not in CONVEX:
+        is_objective_needed = metric in ("gap", "objective")
+        if is_objective_needed and config.algorithm["name"] not in CONVEX:
             raise ConfigError("no convex objective is known for its method")
         if config.transport == "async":
             raise ConfigError("asynchronous ranks cannot be repeated; take --transport simulated-async")
         timing = {} if config.asynchronous else {"transport": "simulated", "on_failure": "abort"}
         plan = plan_for_runner(load({**self.settings, **_WITHOUT_FILES, **timing}))
-        objective = Objective(plan) if needs_objective else None
+        objective = Objective(plan) if is_objective_needed else None
         log = CourseLog(plan, objective)
         disagreement = DisagreementLog(plan)
         runner = Runner(plan, observers=[log, disagreement], progress=False)
@@ -130,28 +138,40 @@ class Source:
 
 
 def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
-    """Return a line for each run, or one for all runs that differ only in their seed."""
+    """Return a source for each run. Runs that differ only in their seed share a line, and others get their own."""
     groups = defaultdict[str, list[int]](list)
     for index, run in enumerate(runs):
         # The seed decides which ranks are Byzantine, and with them the default number of rounds.
         faults = [{**group, "ranks": len(group.get("ranks", ()))} for group in run.config.get("byzantine", ())]
-        ignored = {"seed": 0, "name": "", "out": ""} | ({"byzantine": faults, "rounds": 0} if faults else {})
-        groups[repr({**run.config, **ignored})].append(index)
+        ignored_settings = {"seed": 0, "name": "", "out": ""} | ({"byzantine": faults, "rounds": 0} if faults else {})
+        groups[repr({**run.config, **ignored_settings})].append(index)
     lines = list(names)
     for group in groups.values():
         if len({runs[index].config.get("seed") for index in group}) == len(group) > 1:
             stem = re.sub(r"[-_/ ]*(seed)?[-_=]?\d+$", "", names[group[0]])
             line = stem if stem and stem not in lines else names[group[0]]
-            lines = [line if index in group else other for index, other in enumerate(lines)]
+            lines = [line if index in group else current_line for index, current_line in enumerate(lines)]
     sources = []
     for run, line in zip(runs, lines, strict=True):
         losses = [] if any(rank.failed for rank in run.honest) else [rank.last("loss") for rank in run.honest]
-        beyond = any(rank.is_beyond_guarantee for rank in run.ranks)
-        powerless = any(rank.start.get("powerless") for rank in run.ranks)
+        is_beyond_guarantee = any(rank.is_beyond_guarantee for rank in run.ranks)
+        is_attack_powerless = any(rank.start.get("powerless") for rank in run.ranks)
         seed = run.config.get("seed", 0)
-        alone = _average_test_metrics([rank.alone for rank in run.honest])
-        variant = is_variant(run.config.get("algorithm", {}))
-        source = Source("", line, seed, run.config, losses, beyond, powerless, read_course(run), None, alone, variant)
+        baseline_metrics = _average_test_metrics([rank.alone for rank in run.honest])
+        is_screened_variant = is_variant(run.config.get("algorithm", {}))
+        source = Source(
+            "",
+            line,
+            seed,
+            run.config,
+            losses,
+            is_beyond_guarantee,
+            is_attack_powerless,
+            read_course(run),
+            None,
+            baseline_metrics,
+            is_screened_variant,
+        )
         source.is_personalised = bool(run.config.get("personalise"))
         source.unconverged = bool(losses and not run.config.get("stop") and measure_unconverged(run))
         sources.append(source)
@@ -167,29 +187,32 @@ def _average_test_metrics(ranks: Sequence[Mapping[str, float | None]]) -> dict[s
 
 
 def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: Layout) -> list[Source]:
-    """Return a line for each row, by default each method, and a panel for each combination of the other settings."""
-    varied = [name for name, values in grid.over.items() if len(layout.where.get(name, values)) > 1]
-    free = [name for name in varied if name != layout.columns]
-    methods = [name for name in free if name in METHOD] or free[:1]
-    rows = layout.rows or (free if layout.columns else methods) or [*grid.over][:1]
+    """Return a source for each run of a study that the ``layout`` includes.
 
-    def describe(result: Result, names: Sequence[str]) -> str:
+    Each row of the layout, by default each method, gets a line. Each combination of the other settings gets a panel.
+    """
+    varied_settings = [name for name, values in grid.over.items() if len(layout.where.get(name, values)) > 1]
+    non_column_settings = [name for name in varied_settings if name != layout.columns]
+    methods = [name for name in non_column_settings if name in METHOD] or non_column_settings[:1]
+    rows = layout.rows or (non_column_settings if layout.columns else methods) or [*grid.over][:1]
+
+    def make_label(result: Result, names: Sequence[str]) -> str:
         values = {name: result.settings[name] for name in names}
         return ", ".join(
             value if value[:1].isalpha() and value != "none" else f"{name} {value}" for name, value in values.items()
         )
 
-    chosen = [result for result in results if layout.includes(result)]
+    included_results = [result for result in results if layout.includes(result)]
     # A stored curve is the mean over all honest ranks of its run.
-    notes = condense_notes(describe_comparison(chosen, chosen))
+    notes = condense_notes(describe_comparison(included_results, included_results))
     sources = []
     for result in results:
         if layout.includes(result):
-            panel = describe(result, [name for name in grid.over if name not in rows and len(grid.over[name]) > 1])
+            panel = make_label(result, [name for name in grid.over if name not in rows and len(grid.over[name]) > 1])
             losses = [metrics.get("loss") for _, metrics in sorted(result.ranks.items())]
             settings = grid.settings.get(result.key, {})
-            home = (folder, result.key)
-            line = describe(result, rows)
+            storage_location = (folder, result.key)
+            line = make_label(result, rows)
             sources.append(
                 Source(
                     panel,
@@ -199,8 +222,8 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
                     losses,
                     result.beyond,
                     result.powerless,
-                    load_course(*home),
-                    home,
+                    load_course(*storage_location),
+                    storage_location,
                     _average_test_metrics([*result.alone.values()] if result.ranks else []),
                     result.is_variant,
                     result.is_personalised,

@@ -1,4 +1,4 @@
-"""Published tables, repeated: what the authors report, and the runs that are compared with it."""
+"""Reproductions of published tables, with the numbers that the authors report and the runs to compare with them."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ STUDIES = MappingProxyType(
         "two-domains": "two_domains",
     }
 )
-"""name -> module, which has a ``STUDY``"""
+"""The module of each study, keyed by the study's name. Each module defines ``STUDY``."""
 
 
 def find(name: str) -> Published:
-    """Return a study by its name; raise ConfigError if there is none."""
+    """Return a study by its name. Raise ConfigError if there is none."""
     if name not in STUDIES:
         raise unknown("study", name, STUDIES)
     study: Published = import_module(f"{__name__}.{STUDIES[name]}").STUDY

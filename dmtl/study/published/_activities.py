@@ -1,4 +1,4 @@
-"""Human activity recognition with smartphones, thirty people, in whatever form the user has it."""
+"""The data set on human activity recognition with smartphones (thirty people), read from a folder or an NPZ file."""
 
 from __future__ import annotations
 
@@ -16,36 +16,37 @@ __all__ = ["ACTIVITIES", "PEOPLE"]
 
 PEOPLE = 30
 DIGEST = "76ee974f289d36ce739833e786d101352cda67a8690d0806d0f797ae7eea51d2"
-"""of the number of windows of each person and activity"""
+"""The digest of the number of windows for each person and activity."""
 WHERE = (
     "Human Activity Recognition Using Smartphones (Anguita et al., ESANN 2013): the unpacked folder 'UCI HAR Dataset' "
     "of https://archive.ics.uci.edu/dataset/240"
 )
 
 
-def _prepare(given: Path, out: Path) -> None:
-    """Write the rows as a file for the data source 'file'."""
-    with reading(given, WHERE):
-        x, y, person = _folder(given) if (given / "train").is_dir() else _file(given)
+def _prepare(source_path: Path, out: Path) -> None:
+    """Read and check the user's copy of the data, and write it as a file for the data source 'file'."""
+    with reading(source_path, WHERE):
+        x, y, person = _folder(source_path) if (source_path / "train").is_dir() else _file(source_path)
     counts = np.zeros((PEOPLE, 6), np.int64)
     np.add.at(counts, (person, y), 1)
     if hashlib.sha256(counts.tobytes()).hexdigest() != DIGEST:
-        raise ConfigError(f"{given} has other people or activities than the published data. Give {WHERE}.")
+        raise ConfigError(f"{source_path} has other people or activities than the published data. Give {WHERE}.")
     np.savez(out, x=x.astype(np.float64), y=y, task=person)
 
 
-def _folder(given: Path) -> tuple[Any, Any, Any]:
-    """Read the features of the authors, and the numbers of activities and people, which count from 1."""
+def _folder(source_path: Path) -> tuple[Any, Any, Any]:
+    """Return the authors' features, the activities and the people. The files count from 1, and the result from 0."""
     parts = []
     for name in ("X", "y", "subject"):
-        texts = [np.loadtxt(given / part / f"{name}_{part}.txt", ndmin=1) for part in ("train", "test")]
+        texts = [np.loadtxt(source_path / part / f"{name}_{part}.txt", ndmin=1) for part in ("train", "test")]
         parts.append(np.concatenate(texts))
     return parts[0], parts[1].astype(np.int64) - 1, parts[2].astype(np.int64) - 1
 
 
-def _file(given: Path) -> tuple[Any, Any, Any]:
-    path = given / "har_features561.npz" if given.is_dir() else given
-    with open_regular(path) as opened, np.load(opened) as file:
+def _file(source_path: Path) -> tuple[Any, Any, Any]:
+    """Return the features, the activities and the people in an NPZ file."""
+    path = source_path / "har_features561.npz" if source_path.is_dir() else source_path
+    with open_regular(path) as binary_file, np.load(binary_file) as file:
         return file["X"], file["y"].astype(np.int64), file["task"].astype(np.int64)
 
 

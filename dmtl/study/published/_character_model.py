@@ -13,7 +13,7 @@ Module: Any = nn.Module
 
 
 class Block(Module):  # type: ignore[misc]
-    """Attention to earlier characters, then a perceptron, each added to its normalised input."""
+    """A block of causal self-attention and a perceptron, each with a normalised input and a residual connection."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -23,35 +23,35 @@ class Block(Module):  # type: ignore[misc]
         self.perceptron = nn.Sequential(nn.Linear(WIDTH, 4 * WIDTH), nn.GELU(), nn.Linear(4 * WIDTH, WIDTH))
 
     def forward(self, x: Any) -> Any:
-        """Return (m, length, WIDTH)."""
+        """Return the block's output for ``x``. Both have the shape (m, length, WIDTH)."""
         m, length, _ = x.shape
         parts = self.attention(self.first(x)).view(m, length, 3, HEADS, WIDTH // HEADS)
         query, key, value = parts.permute(2, 0, 3, 1, 4)
-        seen = nn.functional.scaled_dot_product_attention(query, key, value, is_causal=True)
-        x = x + self.merge(seen.transpose(1, 2).reshape(m, length, WIDTH))
+        attention_output = nn.functional.scaled_dot_product_attention(query, key, value, is_causal=True)
+        x = x + self.merge(attention_output.transpose(1, 2).reshape(m, length, WIDTH))
         return x + self.perceptron(self.second(x))
 
 
 class Transformer(Module):  # type: ignore[misc]
-    """Rows (m, length + 1) of symbols in, the loss of each but the first out, (m, length)."""
+    """A transformer that maps rows (m, length + 1) of symbols to the losses (m, length) of all but the first symbol."""
 
     def __init__(self, features: int, symbols: int = 96) -> None:
         super().__init__()
         self.symbols = nn.Embedding(symbols, WIDTH)
         self.places = nn.Embedding(features - 1, WIDTH)
         self.blocks = nn.Sequential(*(Block() for _ in range(BLOCKS)), nn.LayerNorm(WIDTH))
-        for each in (self.symbols, self.places):
-            nn.init.normal_(each.weight, std=0.02)
+        for embedding in (self.symbols, self.places):
+            nn.init.normal_(embedding.weight, std=0.02)
 
     def forward(self, rows: Any) -> Any:
         """Return the negative log-likelihoods."""
         rows = rows.long()
-        before, after = rows[:, :-1], rows[:, 1:]
-        hidden = self.blocks(self.symbols(before) + self.places.weight)
-        scores = hidden @ self.symbols.weight.T
-        return nn.functional.cross_entropy(scores.transpose(1, 2), after, reduction="none")
+        inputs, targets = rows[:, :-1], rows[:, 1:]
+        hidden_states = self.blocks(self.symbols(inputs) + self.places.weight)
+        logits = hidden_states @ self.symbols.weight.T
+        return nn.functional.cross_entropy(logits.transpose(1, 2), targets, reduction="none")
 
 
 def mean(losses: Any, _: Any) -> Any:
-    """Return the mean loss of a character; the targets are in the rows."""
+    """Return the mean loss of a character. The second argument is ignored, because the rows contain the targets."""
     return losses.mean()

@@ -1,4 +1,4 @@
-"""MNIST and Fashion-MNIST for the published studies: checked, and in an order that does not depend on the file."""
+"""MNIST and Fashion-MNIST for the published studies, checked and put into an order that does not depend on the file."""
 
 from __future__ import annotations
 
@@ -19,51 +19,53 @@ __all__ = ["FASHION", "MNIST", "Images", "read"]
 
 
 class Images(NamedTuple):
-    """MNIST, pixels in [-1, 1] in single precision, in an order that does not depend on the file."""
+    """The images and labels of a set, in an order that does not depend on the file. Pixels are float32 in [-1, 1]."""
 
     x: Mat
-    """(60000, 784)"""
+    """The training images, of shape (60000, 784)."""
     y: NDArray[np.int64]
-    """(60000,) digits"""
+    """The training labels, of shape (60000,)."""
     test_x: Mat
-    """(10000, 784)"""
+    """The test images, of shape (10000, 784)."""
     test_y: NDArray[np.int64]
-    """(10000,)"""
+    """The test labels, of shape (10000,)."""
 
 
 def read(path: Path) -> Images:
     """Read the images that ``MNIST`` has prepared."""
     with np.load(path) as file:
-        x, y, test = file["x"], file["y"].astype(np.int64), file["test"]
-    scaled: Vec = x / np.float32(127.5) - np.float32(1)
-    return Images(scaled[~test], y[~test], scaled[test], y[test])
+        x, y, is_test = file["x"], file["y"].astype(np.int64), file["test"]
+    pixels: Vec = x / np.float32(127.5) - np.float32(1)
+    return Images(pixels[~is_test], y[~is_test], pixels[is_test], y[is_test])
 
 
 class Kind(NamedTuple):
-    """One of the two sets."""
+    """The description of MNIST or Fashion-MNIST. ``where`` tells the user where to download the set."""
 
     name: str
     where: str
     digest: str
-    """of all images with their labels, whatever their order; empty: only their numbers are checked"""
+    """The digest of all images and labels, whatever their order. If it is empty, only the class counts are checked."""
     files: Sequence[str]
-    """names of a single file that has all"""
+    """The possible names of a single file that contains the whole set."""
 
     def source(self) -> Source:
-        """Return where it is, and how it is read."""
+        """Return the ``Source`` that says where to download the set, and that prepares it."""
         return Source(self.where, self.prepare)
 
-    def prepare(self, given: Path, out: Path) -> None:
-        """Write the images in the order of their digests."""
-        x, y, test, *_ = read_images(next((given / name for name in self.files if (given / name).exists()), given))
-        test = np.zeros(len(y), np.bool_) if test is None else test
-        rows = np.column_stack([x.reshape(len(x), -1), y, test]).astype(np.uint8)
+    def prepare(self, source_path: Path, out: Path) -> None:
+        """Read and check the user's copy of the images, and write them in the order of their digests."""
+        x, y, is_test, *_ = read_images(
+            next((source_path / name for name in self.files if (source_path / name).exists()), source_path)
+        )
+        is_test = np.zeros(len(y), np.bool_) if is_test is None else is_test
+        rows = np.column_stack([x.reshape(len(x), -1), y, is_test]).astype(np.uint8)
         digests = [hashlib.sha256(row).digest() for row in rows]
         order = sorted(range(len(digests)), key=digests.__getitem__)
         digest = hashlib.sha256(b"".join(digests[row] for row in order)).hexdigest()
         if digest != self.digest and (self.digest or np.bincount(y).tolist() != [7000] * 10):
             raise ConfigError(
-                f"{given} has other images or labels than {self.name}: {len(rows)} rows, digest {digest[:12]}."
+                f"{source_path} has other images or labels than {self.name}: {len(rows)} rows, digest {digest[:12]}."
             )
         np.savez(out, x=rows[order, :-2], y=rows[order, -2], test=rows[order, -1].astype(np.bool_))
 

@@ -1,4 +1,4 @@
-"""Networks of published experiments, as modules of PyTorch."""
+"""The neural networks of published experiments, as PyTorch modules."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["lenet", "with_head"]
 
 
 def lenet() -> Any:
-    """Return LeNet-5 with pooling by the maximum: 44,426 parameters for images of 28 x 28 and ten classes."""
+    """Return LeNet-5 with max pooling, which has 44,426 parameters for images of 28 x 28 and ten classes."""
     return nn.Sequential(
         nn.Unflatten(1, (1, 28, 28)),
         *(nn.Conv2d(1, 6, 5), nn.ReLU(), nn.MaxPool2d(2)),
@@ -22,12 +22,12 @@ def lenet() -> Any:
 
 
 def with_head(features: int, classes: int) -> Any:
-    """Return a trunk of 21,330 parameters in the modules early, late and top, and a head of 3060."""
+    """Return a neural network whose trunk (early, late and top) has 21,330 parameters, and whose head has 3060."""
     network = nn.Sequential()
-    early = nn.Sequential(make_unflatten((28, 28)), nn.Conv2d(1, 10, 5), nn.MaxPool2d(2), nn.ReLU())
-    late = nn.Sequential(nn.Conv2d(10, 20, 5), nn.MaxPool2d(2), nn.ReLU(), nn.Flatten())
-    network.add_module("early", early)
-    network.add_module("late", late)
+    early_layers = nn.Sequential(make_unflatten((28, 28)), nn.Conv2d(1, 10, 5), nn.MaxPool2d(2), nn.ReLU())
+    late_layers = nn.Sequential(nn.Conv2d(10, 20, 5), nn.MaxPool2d(2), nn.ReLU(), nn.Flatten())
+    network.add_module("early", early_layers)
+    network.add_module("late", late_layers)
     network.add_module("top", nn.Sequential(nn.Linear(320, 50), nn.ReLU()))
     network.add_module("head", nn.Sequential(nn.Linear(50, 50), nn.ReLU(), nn.Linear(50, classes)))
     return network

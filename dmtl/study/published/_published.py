@@ -1,4 +1,4 @@
-"""A published table and how to repeat it."""
+"""The types that describe a published table and its reproduction, and helpers for the runs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from dmtl.data.pool import Dataset
 __all__ = ["Figure", "Published", "Rows", "Source", "dataset", "extended", "falling", "reading"]
 
 Rows = tuple[Mat, NDArray[Any]]
-"""(m, p) features and (m,) targets"""
+"""A pair of features (m, p) and targets (m,)."""
 Run = Callable[[Mapping[str, Any], int, bool, Path], Mapping[str, float]]
 
 
@@ -30,64 +30,65 @@ class Figure(NamedTuple):
     row: str
     column: str
     published: str
-    """as the source in ``Published.paper`` gives it; empty where dmtl quotes none"""
+    """The number as the source in ``Published.paper`` gives it, or an empty string where dmtl quotes none."""
     settings: Mapping[str, Any]
-    """of the run behind it; JSON"""
+    """The settings of the run that computes the number. They can be written as JSON."""
     metric: str
-    """which of the numbers that the run returns"""
+    """The key of the number among the metrics that the run returns."""
 
 
 class Source(NamedTuple):
     """Data that the user has to fetch, because their licence does not let them come with dmtl."""
 
     where: str
-    """a sentence that says where they are, and in which forms they are read"""
+    """A sentence that says where to download the data, and in which forms they are read."""
     prepare: Callable[[Path, Path], None]
-    """reads what the user names, checks it, and writes it into the second path for the runs"""
+    """The function that reads and checks the data at its first path, and writes them to the second for the runs."""
 
 
 class Published(NamedTuple):
-    """Tables of one paper."""
+    """The tables of one paper, and the means to reproduce them."""
 
     title: str
     paper: str
-    """authors, title, venue and year"""
+    """The authors, title, venue and year of the paper."""
     numbers: str
-    """what the numbers are, with their unit"""
+    """A description of the numbers, with their unit."""
     figures: Sequence[Figure]
     run: Run
-    """(settings, seed, quick, prepared data) -> metric -> number"""
+    """The function that returns a run's metrics, given its settings, its seed, the flag --quick and the data's path.
+    """
     minutes: float
-    """of all runs with five seeds, on two cores"""
+    """The duration of all runs with five seeds, on two cores."""
     quick: Callable[[Figure], bool]
-    """whether --quick computes this number"""
+    """The predicate that says whether --quick computes a number."""
     differences: Sequence[str]
-    """what is not as published, a sentence each"""
+    """A sentence for each deviation from the published experiment."""
     data: Source | None = None
 
 
 @contextmanager
-def reading(given: Path, where: str) -> Iterator[None]:
-    """Turn what a damaged or a missing file raises into a ConfigError that says what to give."""
+def reading(path: Path, download_hint: str) -> Iterator[None]:
+    """Turn the exceptions of a damaged or missing file into a ConfigError that says which data to give."""
     try:
         yield
     except (OSError, ValueError, KeyError, IndexError, EOFError, BadZipFile, zlib.error) as error:
-        raise ConfigError(f"cannot read {given}: {error}. Give {where}.") from error
+        raise ConfigError(f"cannot read {path}: {error}. Give {download_hint}.") from error
 
 
 def dataset(train: Rows, classes: int, held_out: Rows | None = None, test: Rows | None = None) -> Dataset:
-    """Return the data of one rank; ``classes`` is 0 for numbers."""
-    none = train[0][:0], train[1][:0]
-    (x, y), (held_x, held_y), (test_x, test_y) = train, held_out or none, test or none
+    """Return the data set of one rank. ``classes`` is 0 for regression."""
+    no_rows = train[0][:0], train[1][:0]
+    (x, y), (held_x, held_y), (test_x, test_y) = train, held_out or no_rows, test or no_rows
     targets = [np.asarray(part, np.float64) for part in (y, held_y, test_y)]
     return Dataset(x, targets[0], held_x, targets[1], test_x, targets[2], classes=classes)
 
 
 def extended(spec: str, **settings: object) -> str:
-    """Return the text of a component, as on the command line, with further settings."""
+    """Return the spec of a component, as on the command line, with further settings appended."""
     return f"{spec}{',' if ':' in spec else ':'}{','.join(f'{name}={value}' for name, value in settings.items())}"
 
 
-def falling(first: float, last: float, rounds: int) -> str:
-    """Return the schedule of step sizes that fall from ``first`` to the share ``last`` of it in so many rounds."""
-    return f"{first}*{last ** (1 / rounds)}^t"
+def falling(initial_step: float, final_ratio: float, rounds: int) -> str:
+    """Return a schedule whose step size decays exponentially, by the factor ``final_ratio`` over all ``rounds``."""
+    return f"{initial_step}*{final_ratio ** (1 / rounds)}^t"

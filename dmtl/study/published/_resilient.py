@@ -18,21 +18,23 @@ PAPER = (
 )
 METHOD = "The method is a reconstruction from its authors' code: dmtl show resilient-mtl."
 _PUBLISHED = {"name": "resilient-mtl", "warm_up": 0, "worst": 0.0, "guard": 0.0}
-"""the method as in the paper, which has no guards"""
+"""The spec of the method as in the paper, which has no guards."""
 
 
-def rules(**paper: float) -> dict[str, dict[str, Any]]:
-    """Return the compared rules by their names, with the gamma, start and step size of the paper.
+def rules(**paper_settings: float) -> dict[str, dict[str, Any]]:
+    """Return the specs of the compared rules by their names, with the gamma, start and step size of the paper.
 
-    All but the rule by losses compute no losses. With next-batch scores their local and received models are of the same
-    round.
+    Only the rule "loss" computes losses. The others use next-batch scores, so that their local and received models come
+    from the same round.
     """
-    compared = {"none": "next-batch", "loss": "paper", "average": "next-batch", "distance": "next-batch"}
-    return {rule: {**_PUBLISHED, **paper, "rule": rule, "score": score} for rule, score in compared.items()}
+    score_by_rule = {"none": "next-batch", "loss": "paper", "average": "next-batch", "distance": "next-batch"}
+    return {
+        rule: {**_PUBLISHED, **paper_settings, "rule": rule, "score": score} for rule, score in score_by_rule.items()
+    }
 
 
 def accuracies(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Vec:
-    """Return the test accuracy (n,) in percent of the combined model, as the paper does; NaN for Byzantine ranks."""
+    """Return the test accuracy (n,) in percent of each rank's combined model, as in the paper, or NaN if Byzantine."""
     percent = np.full(len(nodes), np.nan)
     for rank, (node, state) in enumerate(zip(nodes, states, strict=True)):
         if rank not in plan.byzantine:

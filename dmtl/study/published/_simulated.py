@@ -1,4 +1,4 @@
-"""Runs of a configuration for published studies, all ranks in this process."""
+"""Simulation of a configuration for the published studies, with all ranks in this process."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ __all__ = ["byzantine", "simulated"]
 
 
 def byzantine(ranks: Sequence[int], attack: str) -> list[dict[str, Any]]:
-    """Return the setting ``byzantine`` for these ranks; no group if there are none."""
+    """Return the setting ``byzantine`` for these ranks, which is an empty list if there are none."""
     return [{"ranks": list(ranks), "attack": attack}] if ranks else []
 
 
@@ -32,30 +32,32 @@ def _thin_gradients(node: Node, share: float) -> Node:
     """
     if share >= 1:
         return node
-    kind: Any = type(node.task)
+    task_class: Any = type(node.task)
 
-    class Idle(kind):  # type: ignore[misc]
-        """The task with fewer gradients. A subclass, so that the method finds all abilities of the task."""
+    class Idle(task_class):  # type: ignore[misc]
+        """The task with fewer gradients. It is a subclass, so that the method finds all capabilities of the task."""
 
         def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Any:
-            # A child of the stream decides, so that the draw of the mini-batch does not change.
+            # A child of the random generator decides, so that the draw of the mini-batch does not change.
             if rng is not None and rng.spawn(1)[0].random() >= share:
                 return np.zeros_like(w)
             return super().grad(w, rng)
 
-    task: Task = Idle(**{field.name: getattr(node.task, field.name) for field in fields(kind) if field.init})
+    task: Task = Idle(**{field.name: getattr(node.task, field.name) for field in fields(task_class) if field.init})
     return Node(node.view, task, node.algorithm, node.screen, node.attack, node.channel, node.dtype)
 
 
 def simulated(
     settings: Mapping[str, Any], shares: Sequence[float] = (), observers: Sequence[Observer] = ()
 ) -> tuple[Plan, Sequence[Node], Sequence[NodeState]]:
-    """Run all ranks of a configuration; rank r learns from ``shares[r]`` of its batches, or from all.
+    """Run all ranks of a configuration, and return the plan, the nodes and their final states.
+
+    Rank r learns from the share ``shares[r]`` of its batches, or from all batches if there are no ``shares``.
 
     Without ``eval_every`` only the first and the last models are evaluated.
     """
-    planned = plan(load({"eval_every": settings["rounds"], **settings}))
-    backend = Local([_thin_gradients(planned.node(rank), share) for rank, share in enumerate(shares)])
-    runner = Runner(planned, backend, observers, progress=False)
+    run_plan = plan(load({"eval_every": settings["rounds"], **settings}))
+    backend = Local([_thin_gradients(run_plan.node(rank), share) for rank, share in enumerate(shares)])
+    runner = Runner(run_plan, backend, observers, progress=False)
     states = runner.run().states
-    return planned, runner.nodes, states
+    return run_plan, runner.nodes, states

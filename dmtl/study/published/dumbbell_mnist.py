@@ -1,4 +1,4 @@
-"""Two cliques and a bridge: robust averaging fails there without any attack."""
+"""MNIST on two cliques that are joined by a bridge, where robust averaging fails without any attack."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from dmtl.study.published.ios_mnist import budget
 __all__ = ["STUDY"]
 
 HALF = 10
-"""ranks of a clique"""
+"""The number of ranks in a clique."""
 HIDDEN, ROUNDS, QUICK_ROUNDS = 64, 2800, 600
 COLUMNS = {"iid": "iid, all", "all": "separate labels, all", "first": "clique 1", "second": "clique 2"}
 ACCURACIES = {
@@ -38,52 +38,58 @@ ACCURACIES = {
     "GM": ("geometric-median", 95.67, 88.64, 50.7, 47.3),
     "Krum": ("krum", 92.06, 87.65, 50.1, 46.2),
 }
-"""published rule -> screen, and the accuracies of the mean model in the order of ``COLUMNS``"""
+"""For each published rule, its screen and the accuracies of the mean model in the order of ``COLUMNS``."""
 
 
 @cache
 def _tasks(path: Path, split: str) -> list[Any]:
     """Return tasks with equal parts of all rows, or of the labels 0-4 for one clique and 5-9 for the other."""
     data = _mnist.read(path)
-    every = np.arange(len(data.y))
-    sides = (every[::2], every[1::2]) if split == "iid" else (every[data.y < 5], every[data.y > 4])
-    none, tested = (data.x[:0], data.y[:0].astype(float)), (data.test_x, data.test_y.astype(float))
+    indices = np.arange(len(data.y))
+    sides = (indices[::2], indices[1::2]) if split == "iid" else (indices[data.y < 5], indices[data.y > 4])
+    no_rows, test_rows = (data.x[:0], data.y[:0].astype(float)), (data.test_x, data.test_y.astype(float))
     network = make("task", {"name": "mlp", "hidden": str(HIDDEN), "l2": 0.0, "batch": 32})
     return [
-        network.build(Dataset(data.x[rows], data.y[rows].astype(float), *none, *tested, classes=10))
+        network.build(Dataset(data.x[rows], data.y[rows].astype(float), *no_rows, *test_rows, classes=10))
         for rows in (side[rank::HALF] for side in sides for rank in range(HALF))
     ]
 
 
-def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
+def _run(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the accuracies of the mean model of all ranks, and of each clique."""
     graph = find("topology", "dumbbell")().graph(2 * HALF, 0)
     topology = Topology(graph, find("weights", "max-degree")(graph))
-    method = Diffusion(0.1, 0.9)  # published: step 0.01 and a momentum that is a sum, not an average
-    spec = parse(given["rule"], "the rule")
+    method = Diffusion(0.1, 0.9)  # The paper has step 0.01, but its momentum is a sum and not an average.
+    spec = parse(settings["rule"], "the rule")
     screen = make("screen", spec if len(spec) > 1 else spec | budget(spec["name"], 1))
-    tasks = _tasks(path, given["split"])
+    tasks = _tasks(path, settings["split"])
     nodes = [
         Node(topology.view(rank, seed, True), task, method, screen, dtype=np.float32) for rank, task in enumerate(tasks)
     ]
-    first = tasks[0].start(np.random.default_rng(seed))
-    states = run_nodes(nodes, QUICK_ROUNDS if quick else ROUNDS, states=[node.start(first) for node in nodes])
+    initial_model = tasks[0].start(np.random.default_rng(seed))
+    states = run_nodes(
+        nodes, QUICK_ROUNDS if is_quick else ROUNDS, states=[node.start(initial_model) for node in nodes]
+    )
     models: Mat = np.array([state.x for state in states])
 
-    def accuracy(group: Mat) -> float:
+    def compute_accuracy(group: Mat) -> float:
         mean: Vec = group.mean(axis=0)
         return 100 * (1 - float(tasks[0].evaluate(mean)["test_error"]))
 
-    return {"all": accuracy(models), "first": accuracy(models[:HALF]), "second": accuracy(models[HALF:])}
+    return {
+        "all": compute_accuracy(models),
+        "first": compute_accuracy(models[:HALF]),
+        "second": compute_accuracy(models[HALF:]),
+    }
 
 
 def _figures() -> list[Figure]:
     figures = []
     for rule, (screen, *accuracies) in ACCURACIES.items():
         for (metric, column), accuracy in zip(COLUMNS.items(), accuracies, strict=True):
-            split, number = ("iid", "all") if metric == "iid" else ("labels", metric)
+            split, run_metric = ("iid", "all") if metric == "iid" else ("labels", metric)
             settings = {"rule": screen, "split": split}
-            figures.append(Figure("", f"{rule} ({screen})", column, f"{accuracy:.1f}", settings, number))
+            figures.append(Figure("", f"{rule} ({screen})", column, f"{accuracy:.1f}", settings, run_metric))
     return figures
 
 

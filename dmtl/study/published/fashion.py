@@ -1,4 +1,4 @@
-"""Twenty ranks with unequal shares of ten kinds of clothes: one model for all, or one for each."""
+"""Fashion-MNIST on twenty ranks with unequal shares of its classes, which learn a common model or one model each."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ __all__ = ["CANDIDATES", "STUDY", "owners"]
 
 RANKS, ALPHA, BATCH = 20, 0.1, 32
 ROUNDS, CHOOSING_ROUNDS, QUICK_ROUNDS = 15, 7, 2
-"""of an epoch each"""
+"""The rounds of a full run, of a run that chooses settings, and of a quick run. Each round is one epoch."""
 LAST = 0.2
-"""last step size relative to the first"""
+"""The ratio of the last step size to the first."""
 TEST, HELD_OUT = 0.25, 0.1
-"""shares of a rank's images; none are held out once the settings are chosen"""
+"""The shares of a rank's images for testing and for validation. None are held out once the settings are chosen."""
 PLAIN, ADAM = (0.1, 0.2, 0.35), (0.003, 0.01, 0.02)
-"""step sizes from which one is chosen"""
+"""The candidate step sizes for plain gradient descent and for Adam."""
 METHODS: Mapping[str, tuple[dict[str, Any], str]] = {
     "FedAvg": ({"method": "fedavg-gossip", "steps": 4, "step_size": 0.35}, "85.85"),
     "gradient tracking with Adam": ({"method": "gt-adam", "steps": 4, "step_size": 0.01}, ""),
@@ -34,18 +34,19 @@ METHODS: Mapping[str, tuple[dict[str, Any], str]] = {
     "APFL": ({"method": "apfl:strength=0", "step_size": 0.2}, "97.25"),
     "no exchange": ({"method": "local", "step_size": 0.2}, ""),
 }
-"""row -> the chosen settings, and the published accuracy; a round has so many ``steps``, or else an epoch"""
+"""The chosen settings and the published accuracy of each row. A round is an epoch unless ``steps`` is given."""
 CANDIDATES = {
     row: [{**given, "step_size": size, "held_out": True} for size in (ADAM if given["method"] == "gt-adam" else PLAIN)]
     for row, (given, _) in METHODS.items()
 }
-"""row -> the settings from which one is chosen"""
+"""The candidate settings of each row, from which one is chosen."""
 
 
 def owners(y: NDArray[np.int64], ranks: int, alpha: float) -> NDArray[np.int64]:
     """Return the rank (m,) of each image, with as many of each class ``y`` (m,) on each rank as PFLlib's seed gives.
 
-    Unlike the partition 'dirichlet', it gives no further class to a rank that has its equal share of all images.
+    Unlike the partition 'dirichlet', this function gives no further class to a rank that has its equal share of all
+    images.
     """
     rng = np.random.RandomState(1)
     owner, sizes = np.empty(len(y), np.int64), np.zeros(ranks, np.int64)
@@ -59,7 +60,7 @@ def owners(y: NDArray[np.int64], ranks: int, alpha: float) -> NDArray[np.int64]:
 
 
 def _tasks(path: Path, held_out: float) -> list[CNNTask]:
-    """Return the tasks of the ranks, each with test rows like its own."""
+    """Return the tasks of the ranks. Each has test rows with the same distribution as its training rows."""
     data = _mnist.read(path)
     x, y = np.concatenate([data.x, data.test_x]), np.concatenate([data.y, data.test_y])
     network = CNN(batch=BATCH)
@@ -68,22 +69,22 @@ def _tasks(path: Path, held_out: float) -> list[CNNTask]:
     for rank in range(RANKS):
         rows = rng.permutation(np.flatnonzero(owner == rank))
         cuts = (np.array([TEST, TEST + held_out]) * len(rows)).astype(int)
-        test, held, own = ((x[part], y[part]) for part in np.split(rows, cuts))
-        tasks.append(network.build(dataset(own, 10, held, test)))
+        test_rows, held_out_rows, training_rows = ((x[part], y[part]) for part in np.split(rows, cuts))
+        tasks.append(network.build(dataset(training_rows, 10, held_out_rows, test_rows)))
     return tasks
 
 
-def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
+def _run(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the accuracy over the test images of all ranks, or over held-out ones if they are to choose settings."""
-    part, share, rounds = ("held_out", HELD_OUT, CHOOSING_ROUNDS) if given.get("held_out") else ("test", 0.0, ROUNDS)
-    tasks, rounds = _tasks(path, share), QUICK_ROUNDS if quick else rounds
+    part, share, rounds = ("held_out", HELD_OUT, CHOOSING_ROUNDS) if settings.get("held_out") else ("test", 0.0, ROUNDS)
+    tasks, rounds = _tasks(path, share), QUICK_ROUNDS if is_quick else rounds
     # The method 'local' knows no epochs. FedAvg without neighbours takes the same steps as the other rows.
-    local = given["method"] == "local"
-    graph, method = (nx.empty_graph(RANKS), "fedavg-gossip") if local else ("complete", given["method"])
-    if steps := given.get("steps"):  # as many images in all
+    is_local = settings["method"] == "local"
+    graph, method = (nx.empty_graph(RANKS), "fedavg-gossip") if is_local else ("complete", settings["method"])
+    if steps := settings.get("steps"):  # The rounds are scaled so that the total number of images stays the same.
         method = extended(method, steps=steps)
         rounds = rounds * sum(task.batches for task in tasks) // (RANKS * steps)
-    method = extended(method, step_size=falling(given["step_size"], LAST, rounds))
+    method = extended(method, step_size=falling(settings["step_size"], LAST, rounds))
     models = simulate(graph, tasks, method, rounds=rounds, curves=False, seed=seed, dtype="float32").models
     errors = [task.evaluate(model)[f"{part}_error"] for task, model in zip(tasks, models, strict=True)]
     return {part: 100 * (1 - float(np.average(errors, weights=[task.training_rows for task in tasks])))}

@@ -28,16 +28,16 @@ METHODS = {
     "fedem": ("complete", 30.0, 0.0),
     TRUE: ("", 0.0, 0.0),
 }
-"""method -> graph, step size and ridge (both chosen on held-out rows of 60 tasks)"""
+"""The graph, step size and ridge of each method. The last two were chosen on held-out rows of 60 tasks."""
 
 
-def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
+def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the mean accuracy of all tasks, and that of the worst tenth of them."""
-    tasks = QUICK_TASKS if quick else TASKS
-    if given["method"] == TRUE:
-        return _numbers(_bound(tasks, seed))
-    method = given["method"].partition(",")[0]
-    graph, step, l2 = METHODS[given["method"]]
+    task_count = QUICK_TASKS if is_quick else TASKS
+    if row_settings["method"] == TRUE:
+        return _numbers(_bound(task_count, seed))
+    method = row_settings["method"].partition(",")[0]
+    graph, step, l2 = METHODS[row_settings["method"]]
     settings = {
         "data": "mixture",
         "task": {"name": "logistic", "l2": l2, "batch": 128},
@@ -46,7 +46,7 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
         "topology": graph,
         "algorithm": {"name": method, "step_size": step},
         "rounds": ROUNDS,
-        "ranks": tasks,
+        "ranks": task_count,
         "seed": seed,
     }
     _, nodes, states = simulated(settings)
@@ -56,24 +56,24 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
     return _numbers(100 * (1 - np.array(errors)))
 
 
-def _bound(tasks: int, seed: int) -> Any:
-    """Return the accuracies (tasks,) of the true components, with the most likely shares on its training rows."""
-    source = Mixture(tasks=tasks)
-    pool, known = source.load(tasks, seed), source.recipe(tasks, seed)
+def _bound(task_count: int, seed: int) -> Any:
+    """Return each task's accuracy with the true components, and the most likely shares on its training rows."""
+    source = Mixture(tasks=task_count)
+    pool, true_parameters = source.load(task_count, seed), source.recipe(task_count, seed)
     assert pool.test is not None
-    ones = ndtr(pool.x @ known.components.T / source.noise)
+    positive_probabilities = ndtr(pool.x @ true_parameters.components.T / source.noise)
     accuracies = []
-    for task in range(tasks):
-        train, test = (np.flatnonzero((pool.task == task) & (pool.test == tested)) for tested in (False, True))
-        likely = np.where(pool.y[train, None], ones[train], 1 - ones[train])
-        shares = fit_shares(-np.log(np.maximum(likely.T, 1e-12)))
-        accuracies.append(100 * np.mean((ones[test] @ shares > 0.5) == pool.y[test]))
+    for task in range(task_count):
+        train, test = (np.flatnonzero((pool.task == task) & (pool.test == is_test)) for is_test in (False, True))
+        likelihoods = np.where(pool.y[train, None], positive_probabilities[train], 1 - positive_probabilities[train])
+        shares = fit_shares(-np.log(np.maximum(likelihoods.T, 1e-12)))
+        accuracies.append(100 * np.mean((positive_probabilities[test] @ shares > 0.5) == pool.y[test]))
     return np.array(accuracies)
 
 
 def _numbers(accuracies: Any) -> Mapping[str, float]:
-    worst = np.sort(accuracies)[: max(1, len(accuracies) // 10)]
-    return {"mean": float(accuracies.mean()), "worst tenth": float(worst.mean())}
+    worst_tenth = np.sort(accuracies)[: max(1, len(accuracies) // 10)]
+    return {"mean": float(accuracies.mean()), "worst tenth": float(worst_tenth.mean())}
 
 
 STUDY = Published(

@@ -1,4 +1,4 @@
-"""Thirty people and six activities, up to 29 people Byzantine."""
+"""Recognition of six activities by thirty people, of whom up to 29 are Byzantine."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ __all__ = ["STUDY"]
 
 BATCHES, EPOCHS, QUICK_EPOCHS = 26, 50, 5
 BYZANTINE = {0: (), 10: (27, 12, 24, 13, 1, 8, 16, 15, 28, 9), 29: tuple(rank for rank in range(PEOPLE) if rank != 4)}
-"""number -> ranks, those of the paper's code"""
+"""The Byzantine ranks for each number of them, as in the paper's code."""
 SHARES = [1 / 11 if person % 3 == 0 else 1.0 for person in range(PEOPLE)]
-"""of the batches from which each person learns"""
+"""The share of the batches from which each person learns."""
 RULES = resilient.rules(gamma=0.001, start=1.0, step_size=0.01)
 ACCURACIES = {
     0: {"none": "91", "loss": "95", "average": "90", "distance": "87"},
@@ -28,7 +28,7 @@ ACCURACIES = {
 }
 
 
-def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
+def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the mean and the lowest test accuracy of the honest people."""
     settings = {
         "data": {"name": "file", "path": str(path)},
@@ -37,9 +37,9 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
         "standardise": False,
         "dtype": "float32",
         "topology": "complete",
-        "algorithm": RULES[given["rule"]],
-        "byzantine": byzantine(BYZANTINE[given["byzantine"]], "shrink"),
-        "rounds": (QUICK_EPOCHS if quick else EPOCHS) * BATCHES,
+        "algorithm": RULES[row_settings["rule"]],
+        "byzantine": byzantine(BYZANTINE[row_settings["byzantine"]], "shrink"),
+        "rounds": (QUICK_EPOCHS if is_quick else EPOCHS) * BATCHES,
         "ranks": PEOPLE,
         "seed": seed,
     }

@@ -1,4 +1,4 @@
-"""Ten ranks with very unequal activities, and rules that decide whom to trust."""
+"""Activity recognition on ten ranks with very unequal shares of the classes, under rules that decide whom to trust."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["CANDIDATES", "STUDY"]
 
 RANKS, ROUNDS, QUICK_ROUNDS = 10, 50, 10
 EPOCHS, BATCHES = 2, 26
-"""in a round; mini-batches of an average rank in an epoch"""
+"""The epochs in a round, and the mini-batches of an average rank in an epoch."""
 BYZANTINE = (2, 7)
 RULES = {
     "evidential trust": ("evidential", "92.5"),
@@ -27,7 +27,7 @@ RULES = {
     "Krum": ("krum:f=2", "46.8"),
     "no exchange": ("", ""),
 }
-"""row -> screen, and the published accuracy without Byzantine ranks"""
+"""The screen of each row, and its published accuracy without Byzantine ranks."""
 STEPS = (0.01, 0.03, 0.1)
 STEP = 0.03
 
@@ -37,13 +37,13 @@ def _settings(screen: str, attack: str = "", step_size: float = STEP) -> dict[st
 
 
 CANDIDATES = {"all": [_settings("average", step_size=size) for size in STEPS]}
-"""the step size is that of FedAvg, as in the published program"""
+"""The candidate settings. All rows take the step size that is best for FedAvg, as in the published program."""
 
 
-def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
-    """Return the mean and the lowest accuracy of the honest ranks on rows like their own."""
-    rounds, method = QUICK_ROUNDS if quick else ROUNDS, f"fedavg-gossip:epochs={EPOCHS}"
-    if not given["screen"]:  # a round of 'local' is a single step
+def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+    """Return the mean and the lowest accuracy of the honest ranks, each on rows from its own distribution."""
+    rounds, method = QUICK_ROUNDS if is_quick else ROUNDS, f"fedavg-gossip:epochs={EPOCHS}"
+    if not row_settings["screen"]:  # A round of 'local' is a single step.
         rounds, method = rounds * EPOCHS * BATCHES, "local"
     settings = {
         "data": {"name": "file", "path": str(path)},
@@ -52,19 +52,20 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
         "held_out": 0.1,
         "task": "mlp:hidden=64,batch=32",
         "topology": "complete",
-        "algorithm": extended(method, step_size=given["step_size"]),
-        "screen": given["screen"] or "average",
-        "byzantine": byzantine(BYZANTINE if given["attack"] else (), given["attack"]),
+        "algorithm": extended(method, step_size=row_settings["step_size"]),
+        "screen": row_settings["screen"] or "average",
+        "byzantine": byzantine(BYZANTINE if row_settings["attack"] else (), row_settings["attack"]),
         "rounds": rounds,
         "ranks": RANKS,
         "seed": seed,
         "dtype": "float32",
     }
     plan, nodes, states = simulated(settings)
-    honest = [rank for rank in range(RANKS) if rank not in plan.byzantine]
-    every = [nodes[rank].task.evaluate(states[rank].model.x) for rank in honest]
+    honest_ranks = [rank for rank in range(RANKS) if rank not in plan.byzantine]
+    rank_metrics = [nodes[rank].task.evaluate(states[rank].model.x) for rank in honest_ranks]
     test, held_out = (
-        [100 * (1 - each[name]) for each in every if name in each] for name in ("test_error", "held_out_error")
+        [100 * (1 - metrics[name]) for metrics in rank_metrics if name in metrics]
+        for name in ("test_error", "held_out_error")
     )
     return {"mean": float(np.mean(test)), "lowest": float(np.min(test)), "held_out": float(np.mean(held_out))}
 

@@ -32,12 +32,12 @@ __all__ = ["STUDY", "budget"]
 
 ROUNDS, QUICK_ROUNDS = 2000, 1000
 STEP = 0.9
-"""published step size in round 0; it falls as 1/sqrt(t)"""
+"""The published step size in round 0. It decays as 1/sqrt(t)."""
 METHOD = Diffusion(f"{STEP}/sqrt(t)")
 TAU = {"iid": 0.1, "labels": 0.3}
-"""published clipping radius of CC and SCC"""
+"""The published clipping radius of CC and SCC for each split of the data."""
 PENALTY = {"iid": 0.001, "labels": 0.5}
-"""published lambda of DRSA"""
+"""The published lambda of DRSA for each split of the data."""
 ATTACKS: Mapping[str, Mapping[str, Any]] = {
     "none": {},
     "gaussian": {"sigma": 30.0, "around": "mean"},
@@ -46,7 +46,7 @@ ATTACKS: Mapping[str, Mapping[str, Any]] = {
     "mimic": {"pick": "random"},
     "alie": {},
 }
-"""the columns, by the names of dmtl, with the published settings that our attacks have"""
+"""The attack of each column by its name in dmtl, with those of its published settings that dmtl supports."""
 RULES = {
     "no comm.": "local",
     "WeiMean": "average",
@@ -60,7 +60,7 @@ RULES = {
     "FABA": "faba",
     "IOS": "ios",
 }
-"""published name -> that of dmtl; 'local' is an algorithm, the others are screens"""
+"""The name in dmtl of each published rule. 'local' is an algorithm, and the others are screens."""
 SPLITS = {"iid": "equal random parts", "labels": "one label on each honest rank"}
 ACCURACIES: Mapping[tuple[str, str], Mapping[str, Sequence[float | None]]] = {
     ("erdos-renyi", "iid"): {
@@ -108,7 +108,7 @@ ACCURACIES: Mapping[tuple[str, str], Mapping[str, Sequence[float | None]]] = {
         "IOS": (90.19, 90.21, 90.21, 90.20, 89.82, 89.49),
     },
 }
-"""(graph, split of the data) -> rule -> accuracy under each of ``ATTACKS``; None: not published"""
+"""The accuracy under each of ``ATTACKS``, by graph and split of the data and then by rule, or None if not published."""
 
 
 @dataclass(frozen=True)
@@ -125,13 +125,13 @@ class NoData(Task):
 
 
 class HonestMean(Screen):
-    """The screen of a Byzantine rank: the mean of the honest messages, from which it computes malicious ones."""
+    """The screen of a Byzantine rank. It averages the honest messages, from which the rank computes malicious ones."""
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        honest = [source not in view.colluders for source in view.sources]
-        if len(rows) <= len(honest):  # in round 0 there is no message of the other rushing rank
-            honest = [True] * (len(rows) - 1)
-        return Mixed(rows[1:][honest].mean(axis=0), np.ones(len(rows) - 1))
+        is_honest = [source not in view.colluders for source in view.sources]
+        if len(rows) <= len(is_honest):  # In round 0 the other rushing attacker has sent no message.
+            is_honest = [True] * (len(rows) - 1)
+        return Mixed(rows[1:][is_honest].mean(axis=0), np.ones(len(rows) - 1))
 
 
 class Network(NamedTuple):
@@ -146,16 +146,16 @@ class Network(NamedTuple):
 
     def neighbours(self, rank: int) -> int:
         """Return the number of Byzantine neighbours of a rank."""
-        return sum(other in self.byzantine for other in self.graph[rank])
+        return sum(neighbour in self.byzantine for neighbour in self.graph[rank])
 
     def without_byzantine(self) -> Network:
         """Return the graph of the honest ranks, which the published runs without an attack use."""
         return Network(nx.convert_node_labels_to_integers(self.graph.subgraph(self.honest())), ())
 
 
-def budget(name: str, byzantine: int) -> dict[str, Any]:
-    """Return the setting of a screen for the number of Byzantine neighbours, b or f; empty if it has none."""
-    return {key: byzantine for key in ("b", "f") if key in settings("screen", name)}
+def budget(screen_name: str, byzantine_count: int) -> dict[str, Any]:
+    """Return a screen's setting b or f for the number of Byzantine neighbours, or an empty dict if it has neither."""
+    return {key: byzantine_count for key in ("b", "f") if key in settings("screen", screen_name)}
 
 
 @cache
@@ -165,100 +165,105 @@ def _make_network(name: str) -> Network:
         return Network(find("topology", name)().graph(12, 0), (6, 7))
     if name == "two-castles":
         return Network(find("topology", name)().graph(12, 0), tuple(sorted(random.Random(40).sample(range(12), 2))))
-    draw = random.Random(300)
-    graph = nx.fast_gnp_random_graph(12, 0.7, seed=draw)
+    rng = random.Random(300)
+    graph = nx.fast_gnp_random_graph(12, 0.7, seed=rng)
     while not nx.is_connected(graph):
-        graph = nx.fast_gnp_random_graph(12, 0.7, seed=draw)
-    return Network(graph, tuple(sorted(draw.sample(range(12), 2))))
+        graph = nx.fast_gnp_random_graph(12, 0.7, seed=rng)
+    return Network(graph, tuple(sorted(rng.sample(range(12), 2))))
 
 
 def _screen(name: str, split: str, network: Network, rank: int, rounds: int) -> Screen:
     """Return a screen with the published settings, which include the number of Byzantine neighbours of this rank."""
-    given = budget(name, network.neighbours(rank))
+    screen_settings = budget(name, network.neighbours(rank))
     if name in ("centred-clipping", "self-centred-clipping"):
-        given = {"tau": TAU[split]}
-    if name == "tv":  # the published force falls with the step size; that of dmtl is constant: take the last one
+        screen_settings = {"tau": TAU[split]}
+    if name == "tv":  # The published force decays with the step size. dmtl's is constant, and takes the last value.
         weight = 1 / (1 + float(np.mean([degree for _, degree in network.graph.degree])))
-        given["lam"] = PENALTY[split] * STEP / math.sqrt(rounds) / (2 * weight)
-    made: Screen = make("screen", {"name": name, **given})
-    return made
+        screen_settings["lam"] = PENALTY[split] * STEP / math.sqrt(rounds) / (2 * weight)
+    screen: Screen = make("screen", {"name": name, **screen_settings})
+    return screen
 
 
 def _attack(name: str, network: Network) -> Attack:
     """Return an attack with the published settings."""
-    given = dict(ATTACKS[name])
-    if name == "alie":  # published: mu + z s, z from the neighbourhood of the victim
+    attack_settings = dict(ATTACKS[name])
+    if name == "alie":  # The paper sends mu + z s, where z depends on the neighbourhood of the victim.
         victims = [rank for rank in network.honest() if network.neighbours(rank)]
-        given["z"] = -median(_z(network.graph.degree[rank], network.neighbours(rank)) for rank in victims)
-    made: Attack = make("attack", {"name": name, **given})
-    return made
+        attack_settings["z"] = -median(_z(network.graph.degree[rank], network.neighbours(rank)) for rank in victims)
+    attack: Attack = make("attack", {"name": name, **attack_settings})
+    return attack
 
 
-def _z(neighbours: int, byzantine: int) -> float:
-    return NormalDist().inv_cdf((neighbours - ((neighbours + 1) // 2 - byzantine)) / neighbours)
+def _z(neighbour_count: int, byzantine_count: int) -> float:
+    """Return the factor z of the attack ALIE for a victim with these numbers of all and of Byzantine neighbours."""
+    return NormalDist().inv_cdf((neighbour_count - ((neighbour_count + 1) // 2 - byzantine_count)) / neighbour_count)
 
 
 @cache
 def _tasks(path: Path, split: str) -> tuple[list[Task], _mnist.Images]:
     """Return the tasks of the ten honest ranks, and the images."""
     data = _mnist.read(path)
-    part = data.y if split == "labels" else np.arange(len(data.y)) % 10
+    owners = data.y if split == "labels" else np.arange(len(data.y)) % 10
     softmax = make("task", {"name": "softmax", "l2": 0.01, "batch": 32})
-    none = data.x[:0], data.y[:0].astype(np.float64)
-    chosen = [np.flatnonzero(part == which) for which in range(10)]
-    made = [
-        softmax.build(Dataset(data.x[rows], data.y[rows].astype(np.float64), *none, *none, classes=10))
-        for rows in chosen
+    no_rows = data.x[:0], data.y[:0].astype(np.float64)
+    rows_by_rank = [np.flatnonzero(owners == rank) for rank in range(10)]
+    tasks = [
+        softmax.build(Dataset(data.x[rows], data.y[rows].astype(np.float64), *no_rows, *no_rows, classes=10))
+        for rows in rows_by_rank
     ]
-    return made, data
+    return tasks, data
 
 
 def _accuracy(models: Sequence[Vec], data: _mnist.Images) -> float:
     """Return the mean test accuracy of models, in percent."""
-    right = [(data.test_x @ w[:-10].reshape(-1, 10) + w[-10:]).argmax(axis=1) == data.test_y for w in models]
-    return 100 * float(np.mean(right))
+    is_correct = [(data.test_x @ w[:-10].reshape(-1, 10) + w[-10:]).argmax(axis=1) == data.test_y for w in models]
+    return 100 * float(np.mean(is_correct))
 
 
-def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
+def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the mean accuracy of the honest ranks over the last tenth of the rounds, as published."""
-    rounds = QUICK_ROUNDS if quick else ROUNDS
-    tasks, data = _tasks(path, given["split"])
-    if given["rule"] == "local":
+    rounds = QUICK_ROUNDS if is_quick else ROUNDS
+    tasks, data = _tasks(path, row_settings["split"])
+    if row_settings["rule"] == "local":
         return {"accuracy": _accuracy(_alone(tasks, seed, rounds), data)}
-    network = _make_network(given["graph"])
-    if given["attack"] == "none":
+    network = _make_network(row_settings["graph"])
+    if row_settings["attack"] == "none":
         network = network.without_byzantine()
-    nodes = _nodes(given, network, tasks, seed, rounds)
+    nodes = _nodes(row_settings, network, tasks, seed, rounds)
     accuracies: list[float] = []
     models: dict[int, Vec] = {}
-    every = rounds // 20
+    evaluation_interval = rounds // 20
 
-    def record(rank: int, state: NodeState) -> None:
+    def record_accuracy(rank: int, state: NodeState) -> None:
         models[rank] = state.x
-        if rank == len(nodes) - 1 and state.view.round > rounds - 2 * every:
-            accuracies.append(_accuracy([models[honest] for honest in network.honest()], data))
+        if rank == len(nodes) - 1 and state.view.round > rounds - 2 * evaluation_interval:
+            accuracies.append(_accuracy([models[honest_rank] for honest_rank in network.honest()], data))
 
-    run_nodes(nodes, rounds, record, every, states=[node.start(np.zeros(7850)) for node in nodes])
+    run_nodes(
+        nodes, rounds, record_accuracy, evaluation_interval, states=[node.start(np.zeros(7850)) for node in nodes]
+    )
     return {"accuracy": float(np.mean(accuracies))}
 
 
-def _nodes(given: Mapping[str, Any], network: Network, honest: Sequence[Task], seed: int, rounds: int) -> list[Node]:
+def _nodes(
+    row_settings: Mapping[str, Any], network: Network, honest_tasks: Sequence[Task], seed: int, rounds: int
+) -> list[Node]:
     """Return the nodes of all ranks."""
     topology = Topology(network.graph, find("weights", "metropolis")(network.graph))
     tasks: dict[int, Task] = dict.fromkeys(network.byzantine, NoData(7850))
-    tasks |= zip(network.honest(), honest, strict=True)
-    made = []
+    tasks |= zip(network.honest(), honest_tasks, strict=True)
+    nodes = []
     for rank in network.graph:
         view = topology.view(rank, seed, True, network.byzantine if rank in network.byzantine else ())
         if rank in network.byzantine:
-            mean = HonestMean()
-            known = Knowledge(rank, topology, METHOD, mean, network.byzantine, tasks.__getitem__)
-            malicious = informed(_attack(given["attack"], network), known)
-            made.append(Node(view, tasks[rank], METHOD, mean, malicious, dtype=np.float32))
+            mean_screen = HonestMean()
+            knowledge = Knowledge(rank, topology, METHOD, mean_screen, network.byzantine, tasks.__getitem__)
+            attack = informed(_attack(row_settings["attack"], network), knowledge)
+            nodes.append(Node(view, tasks[rank], METHOD, mean_screen, attack, dtype=np.float32))
         else:
-            rule = _screen(given["rule"], given["split"], network, rank, rounds)
-            made.append(Node(view, tasks[rank], METHOD, rule, dtype=np.float32))
-    return made
+            screen = _screen(row_settings["rule"], row_settings["split"], network, rank, rounds)
+            nodes.append(Node(view, tasks[rank], METHOD, screen, dtype=np.float32))
+    return nodes
 
 
 def _alone(tasks: Sequence[Task], seed: int, rounds: int) -> list[Vec]:
@@ -281,16 +286,16 @@ def _figures() -> list[Figure]:
             {"graph": graph, "split": split, "rule": RULES[rule], "attack": attack},
             "accuracy",
         )
-        for (graph, split), published in ACCURACIES.items()
-        for rule, accuracies in published.items()
+        for (graph, split), accuracies_by_rule in ACCURACIES.items()
+        for rule, accuracies in accuracies_by_rule.items()
         for attack, accuracy in zip(ATTACKS, accuracies, strict=True)
         if accuracy is not None
     ]
 
 
 def _quick(figure: Figure) -> bool:
-    given = figure.settings
-    return (given["graph"], given["split"]) == ("erdos-renyi", "labels") and given["attack"] in (
+    row_settings = figure.settings
+    return (row_settings["graph"], row_settings["split"]) == ("erdos-renyi", "labels") and row_settings["attack"] in (
         "none",
         "gaussian",
         "alie",

@@ -1,4 +1,4 @@
-"""A hundred sensors locate four targets, up to 99 of them Byzantine."""
+"""A hundred sensors locate four targets, while up to 99 of the sensors are Byzantine."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ LOSSES = {
     20: {"none": "0.15", "loss": "0.05", "average": "30", "distance": "30"},
     99: {"none": "0.01", "loss": "as none", "average": "5", "distance": "6"},
 }
-"""number of Byzantine sensors -> rule -> loss"""
+"""The published loss, by the number of Byzantine sensors and then by rule."""
 METRICS = {"loss": "loss", "next_loss": "loss on the next row", "distance": "squared distance"}
 
 
-def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
-    """Return means over honest sensors: losses of the combined model in the last rounds, and the final error."""
-    attackers = given["byzantine"]
+def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+    """Return the losses of the combined model in the last rounds and the final error, as means over honest sensors."""
+    attacker_count = row_settings["byzantine"]
     settings = {
         "data": {"name": "localisation", "rows": ROUNDS},
         "task": "bearing",
         "standardise": False,
         "topology": "near:radius=1,most=9",
         "weights": "uniform",
-        "algorithm": RULES[given["rule"]],
-        "byzantine": [{"count": attackers, "attack": "constant:value=15,spread=1"}] if attackers else [],
+        "algorithm": RULES[row_settings["rule"]],
+        "byzantine": [{"count": attacker_count, "attack": "constant:value=15,spread=1"}] if attacker_count else [],
         "stream": 1,
         "rounds": ROUNDS,
         "ranks": RANKS,
@@ -51,20 +51,20 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
             models[evaluation.round] = [state.model.inner.w for state in evaluation.states]
 
     plan, *_ = simulated({**settings, "eval_every": 1}, observers=[Models()])
-    honest = [rank for rank in range(RANKS) if rank not in plan.byzantine]
-    kept = models[:, honest]
-    x = plan.pool.x.reshape(RANKS, -1, 4)[honest].swapaxes(0, 1)
-    d = plan.pool.y.reshape(RANKS, -1)[honest].T
+    honest_ranks = [rank for rank in range(RANKS) if rank not in plan.byzantine]
+    honest_models = models[:, honest_ranks]
+    x = plan.pool.x.reshape(RANKS, -1, 4)[honest_ranks].swapaxes(0, 1)
+    d = plan.pool.y.reshape(RANKS, -1)[honest_ranks].T
     u, positions = x[..., :2], x[..., 2:]
 
-    def loss(offset: int) -> float:
+    def compute_loss(offset: int) -> float:
         """Return the loss of the last models on the row of their round, or ``offset`` rows later."""
         rows = slice(ROUNDS - LAST + offset, ROUNDS + offset)
-        return float(((d[rows] + np.vecdot(positions[rows] - kept[ROUNDS - LAST + 1 :], u[rows])) ** 2).mean())
+        return float(((d[rows] + np.vecdot(positions[rows] - honest_models[ROUNDS - LAST + 1 :], u[rows])) ** 2).mean())
 
-    targets = Localisation().targets(RANKS, seed)[honest]
-    distance = float(np.square(kept[-1] - targets).sum(axis=1).mean())
-    return {"loss": loss(0), "next_loss": loss(1), "distance": distance}
+    targets = Localisation().targets(RANKS, seed)[honest_ranks]
+    distance = float(np.square(honest_models[-1] - targets).sum(axis=1).mean())
+    return {"loss": compute_loss(0), "next_loss": compute_loss(1), "distance": distance}
 
 
 STUDY = Published(

@@ -1,4 +1,4 @@
-"""Two digits in one picture, for two ranks with a common trunk and weights of tasks."""
+"""Two ranks each classify one of two digits in a picture, with a common trunk and methods that weight the tasks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["CANDIDATES", "STUDY", "settings"]
 
 EPOCHS, QUICK_EPOCHS, BATCH, IMAGES = 2, 0.2, 64, 60000
 LAST = 0.05
-"""last step size relative to the first"""
+"""The ratio of the last step size to the first."""
 SIDES = ("left", "right")
 METHODS: Mapping[str, tuple[str, float]] = {
     "single task": ("local", 0.3),
@@ -26,9 +26,9 @@ METHODS: Mapping[str, tuple[str, float]] = {
     "UPGrad": ("upgrad", 0.3),
     "Nash-MTL": ("nash-mtl", 0.3),
 }
-"""row -> method, and the chosen first step size"""
+"""The method of each row, and its chosen initial step size."""
 TWO_ROUNDS = ("mgda-ub", "upgrad", "cagrad", "nash-mtl", "aligned-mtl")
-"""methods that need two rounds for a step: they exchange gradients in one and average in the other"""
+"""The methods that need two rounds for a step, because they exchange gradients in one and average in the other."""
 
 
 def _settings(method: str, step_size: float) -> dict[str, Any]:
@@ -62,20 +62,31 @@ def settings(
     }
 
 
-def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
-    """Return the accuracy on each digit; on a tenth of the training images if they are to choose settings."""
-    share = 0.1 if given.get("held_out") else 0.0
-    options = settings(path, 2, given["method"], given["step_size"], seed, QUICK_EPOCHS if quick else EPOCHS, share)
+def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+    """Return the accuracy on each of the two digits. A run that chooses settings also scores held-out images.
+
+    These are a tenth of the training images.
+    """
+    held_out_share = 0.1 if row_settings.get("held_out") else 0.0
+    options = settings(
+        path,
+        2,
+        row_settings["method"],
+        row_settings["step_size"],
+        seed,
+        QUICK_EPOCHS if is_quick else EPOCHS,
+        held_out_share,
+    )
     _, nodes, states = simulated(options)
-    every = [node.task.evaluate(state.x) for node, state in zip(nodes, states, strict=True)]
-    accuracies = {side: 100 * (1 - each["test_error"]) for side, each in zip(SIDES, every, strict=True)}
-    held_out = [100 * (1 - each["held_out_error"]) for each in every if "held_out_error" in each]
+    rank_metrics = [node.task.evaluate(state.x) for node, state in zip(nodes, states, strict=True)]
+    accuracies = {side: 100 * (1 - metrics["test_error"]) for side, metrics in zip(SIDES, rank_metrics, strict=True)}
+    held_out = [100 * (1 - metrics["held_out_error"]) for metrics in rank_metrics if "held_out_error" in metrics]
     return {**accuracies, "held_out": float(np.mean(held_out)) if held_out else 0.0}
 
 
-def _prepare(given: Path, out: Path) -> None:
+def _prepare(source_path: Path, out: Path) -> None:
     """Write MNIST as the data source 'multi-mnist' reads it."""
-    _mnist.MNIST.prepare(given, out)
+    _mnist.MNIST.prepare(source_path, out)
     with np.load(out) as file:
         x, y, test = file["x"], file["y"], file["test"]
     np.savez(out, x=x.reshape(-1, 28, 28), y=y, is_test=test)

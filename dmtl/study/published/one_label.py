@@ -19,9 +19,9 @@ from dmtl.tasks.torch import Torch
 __all__ = ["CANDIDATES", "STUDY"]
 
 ROUNDS, QUICK_ROUNDS, IMAGES = 50, 20, 256
-"""images that each rank uses in a round, in one step or several"""
+"""The rounds of a full and of a quick run, and the images that each rank uses in a round, in one step or several."""
 HELD_OUT = 100
-"""training images of each digit by which settings are chosen"""
+"""The number of training images of each digit that are held out to choose settings."""
 METHODS: Mapping[str, tuple[str, str, int, float, str]] = {
     "FedAvg": ("fedavg-gossip", "complete", 4, 0.1, "19.3 +- 11.8"),
     "FedProx": ("fedprox-gossip", "complete", 4, 0.1, "51.8 +- 26.8"),
@@ -30,7 +30,7 @@ METHODS: Mapping[str, tuple[str, str, int, float, str]] = {
     "gradient tracking with Adam": ("gt-adam", "complete", 1, 0.01, ""),
     "the same, exponential graph": ("gt-adam", "exponential", 1, 0.01, ""),
 }
-"""row -> method, graph, local steps in a round, the chosen step size, and the published accuracy"""
+"""For each row, the method, the graph, the local steps in a round, the chosen step size and the published accuracy."""
 SIZES = {"gt-adam": (0.005, 0.01, 0.02), "": (0.01, 0.03, 0.1)}
 
 
@@ -43,7 +43,7 @@ CANDIDATES = {
     for row, (method, graph, steps, *_) in METHODS.items()
     if row != "FedNova"
 }
-"""row -> the settings from which one is chosen"""
+"""The candidate settings of each row, from which one is chosen."""
 
 
 @cache
@@ -51,25 +51,27 @@ def _tasks(path: Path, batch: int) -> tuple[list[Task], Task]:
     """Return the tasks of the ranks, and one with all held-out and all test images."""
     data, network = _mnist.read(path), Torch(f"{__package__}._networks:lenet", batch=batch)
     rows = [np.flatnonzero(data.y == digit) for digit in range(10)]
-    held = np.concatenate([each[:HELD_OUT] for each in rows])
-    held_out = data.x[held], data.y[held]
-    judge = dataset((data.x[:1], data.y[:1]), 10, held_out, (data.test_x, data.test_y))
-    own = [each[HELD_OUT:] for each in rows]
-    return [network.build(dataset((data.x[each], data.y[each]), 10)) for each in own], network.build(judge)
+    held_out_indices = np.concatenate([indices[:HELD_OUT] for indices in rows])
+    held_out = data.x[held_out_indices], data.y[held_out_indices]
+    evaluation_data = dataset((data.x[:1], data.y[:1]), 10, held_out, (data.test_x, data.test_y))
+    training_indices = [indices[HELD_OUT:] for indices in rows]
+    return [
+        network.build(dataset((data.x[indices], data.y[indices]), 10)) for indices in training_indices
+    ], network.build(evaluation_data)
 
 
-def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
+def _run(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the accuracy of the ranks' models on the images of all digits."""
-    tasks, judge = _tasks(path, given["batch"])
-    rounds = QUICK_ROUNDS if quick else ROUNDS
+    tasks, evaluation_task = _tasks(path, settings["batch"])
+    rounds = QUICK_ROUNDS if is_quick else ROUNDS
     all_models = simulate(
-        given["graph"], tasks, given["method"], rounds=rounds, curves=False, seed=seed, dtype="float32"
+        settings["graph"], tasks, settings["method"], rounds=rounds, curves=False, seed=seed, dtype="float32"
     ).models
     models: Mat
-    models, ranks = np.unique(all_models, axis=0, return_counts=True)  # all are the same on a complete graph
-    errors = [judge.evaluate(model) for model in models]
+    models, counts = np.unique(all_models, axis=0, return_counts=True)  # They are equal on a complete graph.
+    errors = [evaluation_task.evaluate(model) for model in models]
     return {
-        name: 100 * (1 - float(np.average([each[f"{name}_error"] for each in errors], weights=ranks)))
+        name: 100 * (1 - float(np.average([metrics[f"{name}_error"] for metrics in errors], weights=counts)))
         for name in ("test", "held_out")
     }
 

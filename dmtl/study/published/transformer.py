@@ -20,21 +20,21 @@ from dmtl.tasks.torch import Torch, TorchTask
 __all__ = ["CANDIDATES", "LENGTH", "STUDY", "rows"]
 
 RANKS, LENGTH, BATCH = 8, 64, 8
-"""characters in a row; rows of a rank in a step"""
+"""The number of ranks, the characters in a row, and the rows of a rank in a step."""
 STEP, FIRST_STEP = 0.001, 0.003
-"""step sizes of AdamW, the second in the pretraining"""
+"""The step sizes of AdamW in the training and in the pretraining."""
 FIRST, STEPS, QUICK_STEPS, EVERY = 600, 600, 200, 50
-"""steps of the common pretraining; of every rank after it; between two exchanges"""
+"""The steps of the common pretraining, of every rank after it (in a full and a quick run), and between exchanges."""
 BLOCK = 64
-"""successive rows that are for training, held out or for the test together"""
+"""The number of successive rows that are assigned together to the training, held-out or test part."""
 SYMBOLS = 96
-"""the printable characters of ASCII, with the line feed in place of all others"""
+"""The number of symbols, which are the printable characters of ASCII and a line feed that replaces all others."""
 LAST = 0.1
-"""last step size relative to the first, where steps fall"""
+"""The ratio of the last step size to the first, in runs whose step size decays."""
 EPSILON = 3e-4
-"""that of AdamW on ranks that train apart"""
+"""The epsilon of AdamW on ranks that take local steps between exchanges."""
 ALONE = "local-gossip:share_squares=false,outer_step=1,momentum=0"
-"""without neighbours: plain AdamW"""
+"""The method that amounts to plain AdamW on a rank without neighbours."""
 OWN_SQUARES = "local-gossip:share_squares=false"
 LESS_MOMENTUM = f"{OWN_SQUARES},momentum=0.8,outer_step=0.8"
 CORRECTED = f"{LESS_MOMENTUM},correction=0.9"
@@ -57,9 +57,9 @@ METHODS: Mapping[str, tuple[str, dict[str, Any]]] = {
         {"compressor": "quantise:bits=4", "step_size": 0.003, "last": LAST},
     ),
 }
-"""row -> method and conditions"""
+"""The method and the conditions of each row."""
 LONG = 1560
-"""2.6 times the steps of the pretraining"""
+"""The steps of the longer training, which are 2.6 times those of the pretraining."""
 OFTEN = {"steps": LONG, "step_size": 0.009, "last": 0.06, "weight_decay": 0.25, "epsilon": 1e-8}
 RARE = {
     "steps": LONG,
@@ -69,10 +69,13 @@ RARE = {
     "every": 52,
     "compressor": "quantise:bits=4",
 }
-"""a hundredth of the bytes of an all-reduce in each step; the outer momentum multiplies the weight decay"""
+"""Rare exchanges, which send a hundredth of the bytes of an all-reduce in each step.
+
+The weight decay is small, because the outer momentum multiplies it.
+"""
 HARMED = {**RARE, "screen": "cs-plus:b=2", "byzantine": {"2": "sleeper:t0=10,inner=silent", "5": "alie"}}
 CAUTIOUS = f"{LESS_MOMENTUM},correction=0.6,lookahead=false"
-"""a correction multiplies the bias of a screen"""
+"""The method for runs with a screen. Its correction is weaker, because a correction multiplies the screen's bias."""
 LONGER: Mapping[str, tuple[str, dict[str, Any]]] = {
     "synchronous": ("all-reduce", OFTEN),
     "every 52 steps, 4 bits": (f"{CORRECTED},lookahead=false", RARE),
@@ -82,7 +85,7 @@ LONGER: Mapping[str, tuple[str, dict[str, Any]]] = {
     "... and without the correction": (LESS_MOMENTUM, RARE),
     "synchronous, without the pages of these two": ("all-reduce", {**OFTEN, "without": [2, 5]}),
 }
-"""the same for a longer training"""
+"""The method and the conditions of each row in the table of the longer training."""
 
 
 def _settings(method: str, conditions: Mapping[str, Any], step_size: float = STEP) -> dict[str, Any]:
@@ -106,11 +109,11 @@ CANDIDATES = {
         "every 52 steps, 4 bits": ((0.004, 0.006), (0.02, 0.25), (0.03, LAST)),
     }.items()
 }
-"""row -> the settings from which one is chosen; other rows have those of their method in the same table"""
+"""The candidate settings of the tuned rows. Other rows take the settings of their method in the same table."""
 
 
 def rows() -> Mat:
-    """Return the rows (m, LENGTH + 1) of the manual that every Python brings along."""
+    """Return the text of Python's built-in help topics as rows (m, LENGTH + 1) of symbols."""
     from pydoc_data.topics import topics
 
     text = "\n".join(topics[name] for name in sorted(topics)).encode("ascii", "replace")
@@ -123,92 +126,105 @@ def rows() -> Mat:
 
 @dataclass(frozen=True, eq=False)
 class Pretrained(TorchTask):
-    """A task whose model starts where a common pretraining has ended."""
+    """A task whose model starts at ``first``, the result of a common pretraining."""
 
     first: Vec
 
     def start(self, rng: np.random.Generator) -> Vec:
-        """Return that model."""
+        """Return the pretrained model."""
         return self.first
 
 
 @cache
 def _pretrain(seed: int, steps: int) -> Vec:
-    """Return the model (d,) after synchronous steps."""
+    """Return the model (d,) after the given number of synchronous ``steps``."""
     rule = extended(ALONE, steps=1, step_size=FIRST_STEP)
-    tasks = _tasks(pooled=True)[0]
+    tasks = _tasks(is_pooled=True)[0]
     model: Vec = simulate("complete", tasks, rule, rounds=steps, seed=seed, dtype="float32", curves=False).models[0]
     return model
 
 
 @cache
-def _tasks(pooled: bool, without: tuple[int, ...] = (), all_pages: bool = False) -> tuple[list[TorchTask], TorchTask]:
+def _tasks(
+    is_pooled: bool, excluded_ranks: tuple[int, ...] = (), all_pages: bool = False
+) -> tuple[list[TorchTask], TorchTask]:
     """Return the tasks of the ranks, and one with the held-out and the test rows.
 
-    A rank has successive pages, or ``all_pages``. ``pooled``: a single task has the rows and the batches of all ranks
-    but those in ``without``, and so the gradients of their all-reduce.
+    A rank has successive pages of the text, or with ``all_pages`` the whole training text. With ``is_pooled``, a single
+    task has the rows and the batches of all ranks but those in ``excluded_ranks``, and therefore the gradients of their
+    all-reduce.
     """
     x = rows()
     block = np.arange(len(x)) // BLOCK
     order = np.random.default_rng(0).permutation(block[-1] + 1)[block]
-    held, test, own = x[order < 8], x[(order >= 8) & (order < 20)], x[order >= 20]
+    held_out_rows, test_rows, training_rows = x[order < 8], x[(order >= 8) & (order < 20)], x[order >= 20]
     shares = [
-        own if all_pages else share for rank, share in enumerate(np.array_split(own, RANKS)) if rank not in without
+        training_rows if all_pages else share
+        for rank, share in enumerate(np.array_split(training_rows, RANKS))
+        if rank not in excluded_ranks
     ]
     module = f"{__package__}._character_model"
-    network = Torch(f"{module}:Transformer", loss=f"{module}:mean", batch=BATCH * (len(shares) if pooled else 1))
+    network = Torch(f"{module}:Transformer", loss=f"{module}:mean", batch=BATCH * (len(shares) if is_pooled else 1))
 
-    def pair(part: Mat) -> Rows:
-        return part, np.zeros(len(part))  # the targets are in the rows
+    def add_dummy_targets(part: Mat) -> Rows:
+        return part, np.zeros(len(part))  # The rows contain the targets.
 
-    tasks = [network.build(dataset(pair(part), 0)) for part in ([np.concatenate(shares)] if pooled else shares)]
-    return tasks, network.build(dataset(pair(own[:1]), 0, pair(held), pair(test)))
-
-
-def _start_at(task: TorchTask, first: Vec) -> Pretrained:
-    """Return a task whose model starts at ``first`` (d,)."""
-    arguments = {field.name: getattr(task, field.name) for field in fields(TorchTask) if field.init}
-    return Pretrained(**arguments, first=first)
-
-
-def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
-    """Return the perplexity of the honest ranks' models, and the bytes that a rank sends."""
-    method, steps, every = (
-        given["method"],
-        QUICK_STEPS if quick else given.get("steps", STEPS),
-        given.get("every", EVERY),
+    tasks = [
+        network.build(dataset(add_dummy_targets(part), 0))
+        for part in ([np.concatenate(shares)] if is_pooled else shares)
+    ]
+    return tasks, network.build(
+        dataset(add_dummy_targets(training_rows[:1]), 0, add_dummy_targets(held_out_rows), add_dummy_targets(test_rows))
     )
-    every = min(every, steps)
-    first = _pretrain(seed, QUICK_STEPS if quick else FIRST)
-    rounds = steps if method == "all-reduce" else steps // every
-    adam = {"step_size": falling(given["step_size"], given.get("last", 1), rounds), "epsilon": given["epsilon"]}
-    adam["weight_decay"] = given.get("weight_decay", 0.0)
+
+
+def _start_at(task: TorchTask, initial_model: Vec) -> Pretrained:
+    """Return a task whose model starts at ``initial_model`` (d,)."""
+    arguments = {field.name: getattr(task, field.name) for field in fields(TorchTask) if field.init}
+    return Pretrained(**arguments, first=initial_model)
+
+
+def _run(settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
+    """Return the perplexity of the honest ranks' models, and the bytes that a rank sends."""
+    method, steps, local_steps = (
+        settings["method"],
+        QUICK_STEPS if is_quick else settings.get("steps", STEPS),
+        settings.get("every", EVERY),
+    )
+    local_steps = min(local_steps, steps)
+    initial_model = _pretrain(seed, QUICK_STEPS if is_quick else FIRST)
+    rounds = steps if method == "all-reduce" else steps // local_steps
+    adam_settings = {
+        "step_size": falling(settings["step_size"], settings.get("last", 1), rounds),
+        "epsilon": settings["epsilon"],
+    }
+    adam_settings["weight_decay"] = settings.get("weight_decay", 0.0)
     run_quietly = partial(simulate, seed=seed, dtype="float32", curves=False)
-    without = tuple(given.get("without", ()))
-    tasks, judge = _tasks(method == "all-reduce", without, given.get("all_pages", False))
-    started = [_start_at(task, first) for task in tasks]
+    excluded_ranks = tuple(settings.get("without", ()))
+    tasks, evaluation_task = _tasks(method == "all-reduce", excluded_ranks, settings.get("all_pages", False))
+    pretrained_tasks = [_start_at(task, initial_model) for task in tasks]
     if method == "all-reduce":
-        run = run_quietly("complete", started, extended(ALONE, steps=1, **adam), rounds=rounds)
-        sent = rounds * 2 * (1 - 1 / (RANKS - len(without))) * run.models[0].nbytes
+        run = run_quietly("complete", pretrained_tasks, extended(ALONE, steps=1, **adam_settings), rounds=rounds)
+        bytes_sent = rounds * 2 * (1 - 1 / (RANKS - len(excluded_ranks))) * run.models[0].nbytes
         models = run.models
     else:
-        byzantine = {int(rank): attack for rank, attack in given.get("byzantine", {}).items()}
-        graph = given.get("graph", "complete")
+        byzantine = {int(rank): attack for rank, attack in settings.get("byzantine", {}).items()}
+        graph = settings.get("graph", "complete")
         run = run_quietly(
             nx.empty_graph(RANKS) if graph == "none" else graph,
-            started,
-            extended(method, steps=every, **adam),
+            pretrained_tasks,
+            extended(method, steps=local_steps, **adam_settings),
             rounds=rounds,
-            screen=given.get("screen", "average"),
-            compressor=given.get("compressor"),
+            screen=settings.get("screen", "average"),
+            compressor=settings.get("compressor"),
             byzantine=byzantine,
         )
         neighbours = {"ring": 2, "complete": RANKS - 1, "none": 0}[graph]
-        sent = rounds * neighbours * run.message_bytes
+        bytes_sent = rounds * neighbours * run.message_bytes
         models = np.delete(run.models, list(byzantine), axis=0)
-    scores = [judge.evaluate(model) for model in models]
+    scores = [evaluation_task.evaluate(model) for model in models]
     test, held_out = (float(np.exp(np.mean([row[f"{part}_loss"] for row in scores]))) for part in ("test", "held_out"))
-    return {"perplexity": test, "megabytes": sent / 1e6, "held_out": -held_out}
+    return {"perplexity": test, "megabytes": bytes_sent / 1e6, "held_out": -held_out}
 
 
 STUDY = Published(

@@ -1,4 +1,4 @@
-"""Digits in two domains, ten ranks, two of them Byzantine."""
+"""Classification of digits in two domains by ten ranks, two of which are Byzantine."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ __all__ = ["STUDY", "TwoDomains"]
 
 RANKS, EPOCHS, BATCHES, NOISE = 10, 100, 9, 0.3
 SHARES = [(1 / 2, 1 / 3, 1 / 4, 1 / 4, 1.0)[rank % 5] for rank in range(RANKS)]
-"""of the batches from which each rank learns"""
+"""The share of the batches from which each rank learns."""
 RULES = resilient.rules(gamma=0.05, start=1.0, step_size=0.05)
 ACCURACIES = {
     0: {"none": ("95", "73"), "loss": ("95-96", "86"), "average": ("95", "61"), "distance": ("95", "73")},
     2: {"none": ("95", "76"), "loss": ("96", "87"), "average": ("10", "10"), "distance": ("92", "10")},
 }
-"""number of Byzantine ranks -> rule -> accuracy on MNIST and on synthetic digits"""
+"""The published accuracies on MNIST and on synthetic digits, by the number of Byzantine ranks and then by rule."""
 
 
 @dataclass(frozen=True)
 class TwoDomains(Data):
     """The digits of scikit-learn, shared by ten ranks: unchanged for the first five, inverted and noisy for the others.
 
-    An inverted image is 1 - x + N(0, 0.3^2), cut to [0, 1].
+    An inverted image is 1 - x + N(0, 0.3^2), clipped to [0, 1].
     """
 
     def load(self, ranks: int, seed: int) -> Pool:
@@ -40,12 +40,12 @@ class TwoDomains(Data):
         pool, rng = Digits().load(1, 0), np.random.default_rng([23, seed])
         task = np.empty(len(pool.y), np.int64)
         task[rng.permutation(len(pool.y))] = np.arange(len(pool.y)) % RANKS
-        other = np.clip(1 - pool.x + NOISE * rng.standard_normal(pool.x.shape), 0, 1)
-        x = np.where((task >= RANKS // 2)[:, None], other, pool.x)
+        inverted_images = np.clip(1 - pool.x + NOISE * rng.standard_normal(pool.x.shape), 0, 1)
+        x = np.where((task >= RANKS // 2)[:, None], inverted_images, pool.x)
         return Pool(x, pool.y, task, np.arange(len(pool.y)), classes=10)
 
 
-def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
+def _run(row_settings: Mapping[str, Any], seed: int, is_quick: bool, path: Path) -> Mapping[str, float]:
     """Return the mean accuracies of the honest ranks of each domain, and the lowest of all."""
     settings = {
         "data": f"{__name__}:TwoDomains",
@@ -53,17 +53,17 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
         "test": 0.5,
         "standardise": False,
         "topology": "complete",
-        "algorithm": RULES[given["rule"]],
-        "byzantine": byzantine((2, 7) if given["byzantine"] else (), "shrink"),
+        "algorithm": RULES[row_settings["rule"]],
+        "byzantine": byzantine((2, 7) if row_settings["byzantine"] else (), "shrink"),
         "rounds": EPOCHS * BATCHES,
         "ranks": RANKS,
         "seed": seed,
     }
     accuracies = resilient.accuracies(*simulated(settings, SHARES))
-    plain, inverted = accuracies[: RANKS // 2], accuracies[RANKS // 2 :]
+    plain_accuracies, inverted_accuracies = accuracies[: RANKS // 2], accuracies[RANKS // 2 :]
     return {
-        "plain": float(np.nanmean(plain)),
-        "inverted": float(np.nanmean(inverted)),
+        "plain": float(np.nanmean(plain_accuracies)),
+        "inverted": float(np.nanmean(inverted_accuracies)),
         "lowest": float(np.nanmin(accuracies)),
     }
 
