@@ -1,1 +1,1 @@
-"""Runs as calls of Python: ``simulate`` and the estimators of scikit-learn."""
+"""The Python functions and classes that start runs: ``fit``, ``simulate`` and the estimators for scikit-learn."""

@@ -30,12 +30,12 @@ _Label = bool | int | float | str
 
 
 class _Layout(msgspec.Struct, frozen=True):
-    """What a process tells the others about its rows."""
+    """The tasks and columns of one process's rows, which it sends to the other processes."""
 
     tasks: tuple[str, ...]
     width: int
     columns: tuple[str, ...]
-    """Empty if the columns have no names."""
+    """The names of the columns, or an empty tuple if they have none."""
     has_text: bool
 
 
@@ -58,7 +58,7 @@ class Arrays(Data):
     tasks : tuple of str
         The names of this process's tasks, in natural order.
     classes : ndarray of shape (c,)
-        The sorted classes; once the rows are loaded, those of all processes.
+        The sorted classes. Once the rows are loaded, they are those of all processes.
     """
 
     own: ClassVar[bool] = True
@@ -116,7 +116,10 @@ class Arrays(Data):
     def _build_pool(
         self, row_ranks: NDArray[np.int64], labels: Sequence[str], sources: Sources | None, rank: int = -1
     ) -> Pool:
-        """Return the pool of the rows that have a rank. With ``sources``, the table readers encode the columns."""
+        """Return the pool of the rows whose entry in ``row_ranks`` is not negative.
+
+        With ``sources``, the table readers encode the columns. Without them, the features must be numbers already.
+        """
         if len(self.classes) == 1:
             raise ConfigError(f"y has 1 class, {self.classes[0]!r}. Give rows of at least two classes.")
         if sources is None:
@@ -126,14 +129,14 @@ class Arrays(Data):
             schema = None
             notes = []
         else:
-            reading = Reading(task=NONE, group=NONE, test=NONE)
-            table = frame_table("X", self._x.to_pandas(), reading)._replace(rank=rank, number=max(rank, 0))
+            read_options = Reading(task=NONE, group=NONE, test=NONE)
+            table = frame_table("X", self._x.to_pandas(), read_options)._replace(rank=rank, number=max(rank, 0))
             table = table._replace(categorical=())  # As in scikit-learn, a Categorical of numbers holds numbers.
-            agreement = agreed(sources, [table], reading, lambda _: [table])
+            agreement = agreed(sources, [table], read_options, lambda _: [table])
             schema = agreement.schema
             notes = agreement.notes
-            x = features(agreement.tables[0], schema, reading, notes)
-            names = feature_names(table, schema, reading)
+            x = features(agreement.tables[0], schema, read_options, notes)
+            names = feature_names(table, schema, read_options)
         rows = np.flatnonzero(row_ranks >= 0)
         y = np.searchsorted(self.classes, self._y) if self._classify else self._y
         return Pool(
@@ -178,6 +181,7 @@ class TargetColumns(Arrays):
 
 
 def _check_widths(layouts: Sequence[_Layout]) -> None:
+    """Raise ConfigError unless all ranks have the same number of features."""
     for rank, layout in enumerate(layouts):
         if layout.width != layouts[0].width:
             raise ConfigError(
@@ -188,8 +192,8 @@ def _check_widths(layouts: Sequence[_Layout]) -> None:
 def _need_schema(layouts: Sequence[_Layout]) -> bool:
     """Return whether the ranks must agree on categories, or match columns that they have in different orders."""
     orders = {layout.columns for layout in layouts}
-    reordered = len(orders) > 1 and len({frozenset(order) for order in orders}) == 1
-    return reordered or any(layout.has_text for layout in layouts)
+    is_reordered = len(orders) > 1 and len({frozenset(order) for order in orders}) == 1
+    return is_reordered or any(layout.has_text for layout in layouts)
 
 
 def _make_distinct(names: Sequence[str]) -> list[str]:

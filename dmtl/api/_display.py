@@ -1,4 +1,4 @@
-"""What the result of a simulation shows: the last lines of ``dmtl run``, and a table and figures of its report."""
+"""Displaying the result of a simulation: the closing lines of ``dmtl run``, and the table and figures of its report."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ _FIGURES = ("errors", "curves", "trust")
 
 
 class Display(NamedTuple):
-    """The results of a run, which need its folder no longer."""
+    """The results of a run in memory, which can be shown after its folder is deleted."""
 
     lines: tuple[str, ...]
     method: str
     run: Run
     report: RunReport | None = None
-    """None for a run without a folder, whose report is computed when it is needed."""
+    """The report of the run. It is None for a run without a folder, whose report is computed when it is needed."""
 
     def tabulate(self) -> Any:
         """Return a frame with a row for each task."""
@@ -64,7 +64,7 @@ class Display(NamedTuple):
         return pandas.DataFrame(rows, pandas.Index([rank.label for rank in self.run.ranks], name="task"), columns)
 
     def draw(self, kind: str | None) -> Figure:
-        """Return a figure of the report."""
+        """Return the report's figure of this ``kind``. The default is the errors, or the curves without test rows."""
         if kind is not None and kind not in _FIGURES:
             raise unknown("figure", str(kind), _FIGURES)
         optional_module("plot", "matplotlib", "matplotlib", "report")
@@ -83,13 +83,17 @@ class Display(NamedTuple):
         return add_fallback_fonts(errors([report.by_log_loss()]) if shows_errors else curves([report]))
 
     def _summarise(self) -> RunReport:
+        """Return the report of the run, which is computed if none is stored. Raise ConfigError without evaluations."""
         if not self.run.ranks:
             raise ConfigError("the run has recorded no evaluations. Repeat it with curves=True.")
         return replace(self.report or summarise(self.run), name=self.method)
 
 
 def read_display(plan: Plan, outcome: Outcome, folder: Path) -> tuple[Display, list[str], str]:
-    """Return the results in a run folder, its last warnings, and how far neural networks followed their neighbours."""
+    """Read a run folder, and return its display, its final warnings, and a sentence on neural networks.
+
+    That sentence says how far the neural networks of the ranks followed those of their neighbours.
+    """
     ending = read_ending(folder, plan.topology.size, plan.byzantine, plan.last_third, minimises(plan))
     run = read_run(folder)
     for rank in run.ranks:  # A stream's regret is not shown, and computing it would limit the caller's memory.
@@ -107,14 +111,14 @@ def read_display(plan: Plan, outcome: Outcome, folder: Path) -> tuple[Display, l
 
 
 def describe_outcome(plan: Plan, nodes: Sequence[Node], outcome: Outcome, remarks: Sequence[str]) -> Display:
-    """Return the results of a run without a folder, which has measured neither learning alone nor an attack."""
+    """Return the display of a run without a folder, which has measured neither learning alone nor an attack's harm."""
     ranks = tuple(_describe_rank(plan, node, outcome.history) for node in nodes) if outcome.history else ()
     config = {"algorithm": {"name": plan.config.algorithm["name"]}}
     run = Run(Path(os.devnull), config, len(nodes), ranks, tuple(sorted(plan.byzantine)), ())
-    last = {rank.rank: {name: rank.last(name) for name in rank.table} for rank in run.honest}
+    final_metrics = {rank.rank: {name: rank.last(name) for name in rank.table} for rank in run.honest}
     lines = [
         outcome.ending or f"ended after {outcome.round} rounds",
-        *(describe_errors(config, run.size, run.byzantine, last) or [_describe_loss(run)]),
+        *(describe_errors(config, run.size, run.byzantine, final_metrics) or [_describe_loss(run)]),
         "the attribute 'defence' measures the harm of the attack" if plan.byzantine else "",
         *remarks,
     ]
@@ -127,6 +131,7 @@ def _describe_loss(run: Run) -> str:
 
 
 def _describe_rank(plan: Plan, node: Node, history: Mapping[str, NDArray[Any]]) -> RankRun:
+    """Return the record of one rank, as a run folder would give it, from the ``history`` of a run in memory."""
     rank = node.view.rank
     columns = {name: values if name == "round" else values[:, rank] for name, values in history.items()}
     return RankRun(

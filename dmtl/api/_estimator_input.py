@@ -16,16 +16,16 @@ from dmtl.data.tables.frames import to_pandas
 __all__ = ["Features", "read_features", "read_task_names", "split_task_column"]
 
 _MISSING_VALUES = ("None", "nan", "NaN", "<NA>", "NaT")
-"""How the missing values of Python, NumPy and pandas print."""
+"""The strings that the missing values of Python, NumPy and pandas are converted to."""
 
 
 class Features(NamedTuple):
-    """The columns of ``X`` without that of the tasks."""
+    """The columns of ``X``, without the column of tasks."""
 
     numbers: NDArray[Any] | None
-    """(m, p) with NaN for missing values, perhaps as compressed rows; None if a column holds text."""
+    """The dense or CSR matrix (m, p), with NaN for missing values, or None if a column holds text."""
     frame: Any
-    """The data frame; None if ``X`` is an array."""
+    """The data frame, or None if ``X`` is an array."""
 
     @property
     def rows(self) -> int:
@@ -39,19 +39,19 @@ class Features(NamedTuple):
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The names of the columns; empty unless all are strings, as in scikit-learn."""
+        """The names of the columns. As in scikit-learn, there are none unless all of them are strings."""
         columns = () if self.frame is None else tuple(self.frame.columns)
         return columns if all(isinstance(name, str) for name in columns) else ()
 
     def to_pandas(self) -> Any:
-        """Return the frame as one of pandas; raise ConfigError if ``X`` is an array."""
+        """Return the features as a pandas frame. Raise ConfigError if ``X`` is an array."""
         if self.frame is None:
             raise ConfigError("X is an array, and the model has columns of text. Give a data frame with these columns.")
         return to_pandas(self.frame)
 
 
 def read_features(x: Any, estimator: Any) -> Features:
-    """Return ``x`` as numbers if it can be converted; only a data frame may hold anything else."""
+    """Return the features of ``x``, as numbers if possible. Only a data frame may hold anything but numbers."""
     frame = x if _is_frame(x) else None
     dtype = "numeric" if frame is None else np.float64  # "numeric" would let the text of polars pass as objects.
     try:
@@ -87,26 +87,28 @@ def split_task_column(x: Any, column: str | int) -> tuple[Any, Any]:
             f"task is {column!r}. Give the name of a column of X or its position, 0 to {width - 1}. "
             f"An array with the task of each row goes to fit(X, y, tasks)."
         )
-    others = [index for index in range(width) if index != position]
+    feature_positions = [index for index in range(width) if index != position]
     if issparse(x):
         rows = compressed(x)
-        return rows[:, others], rows[:, [position]].toarray().ravel()
-    return _safe_indexing(x, others, axis=1), _safe_indexing(x, position, axis=1)
+        return rows[:, feature_positions], rows[:, [position]].toarray().ravel()
+    return _safe_indexing(x, feature_positions, axis=1), _safe_indexing(x, position, axis=1)
 
 
-def read_task_names(tasks: Any, rows: int) -> NDArray[np.str_]:
+def read_task_names(tasks: Any, row_count: int) -> NDArray[np.str_]:
     """Return the name of each row's task; raise ValueError if a row has none."""
     names = np.asarray(tasks).astype(str)
-    if names.shape != (rows,):
-        raise ValueError(f"tasks has the shape {names.shape}, and X has {rows} rows. Give a task for each row.")
-    missing = names == ""
-    suspects = np.flatnonzero(np.isin(names, _MISSING_VALUES))
-    if len(suspects):  # The string "None" is a name like any other.
-        missing[suspects] = [not isinstance(value, str) for value in np.asarray(tasks, dtype=object)[suspects]]
-    if missing.any():
+    if names.shape != (row_count,):
+        raise ValueError(f"tasks has the shape {names.shape}, and X has {row_count} rows. Give a task for each row.")
+    is_missing = names == ""
+    suspect_rows = np.flatnonzero(np.isin(names, _MISSING_VALUES))
+    if len(suspect_rows):  # The string "None" is a name like any other.
+        is_missing[suspect_rows] = [
+            not isinstance(value, str) for value in np.asarray(tasks, dtype=object)[suspect_rows]
+        ]
+    if is_missing.any():
         raise ConfigError(
-            f"row {int(missing.argmax()) + 1} has a task without a name ({missing.sum()} of {rows} rows have). "
-            f"Give it one, or leave these rows out."
+            f"row {int(is_missing.argmax()) + 1} has a task without a name ({is_missing.sum()} of {row_count} "
+            f"rows have). Give it one, or leave these rows out."
         )
     return names
 

@@ -26,7 +26,7 @@ from dmtl.runtime.observers import Message, Observer
 __all__ = ["NoteLogger", "describe_experiment", "is_data"]
 
 _TABLE_SETTINGS = {field.name for field in fields(Frame)} - {*Config.__struct_fields__, *SHORTHANDS, "path"}
-"""Messages about a table propose these settings, and a frame has no path after which they could be written."""
+"""The table settings that ``simulate`` takes as options, since a frame has no path to which they could be appended."""
 
 
 class NoteLogger(Observer):
@@ -37,18 +37,19 @@ class NoteLogger(Observer):
             log_inferences([message.text])
 
 
-def is_data(given: Any) -> bool:
-    """Return whether an argument stands for the rows of all ranks, and is no sequence of tasks."""
-    is_spec = isinstance(given, Mapping) and "name" in given
-    return is_spec or isinstance(given, str | os.PathLike | Data) or hasattr(given, "columns")
+def is_data(argument: Any) -> bool:
+    """Return whether an argument stands for the rows of all ranks, as opposed to a sequence of tasks."""
+    is_spec = isinstance(argument, Mapping) and "name" in argument
+    return is_spec or isinstance(argument, str | os.PathLike | Data) or hasattr(argument, "columns")
 
 
 def describe_experiment(
     data: Any, tasks: Any, arguments: Mapping[str, Any], options: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Return the settings that the command makes of the same options.
+    """Return the settings that ``dmtl run`` would build from the same data and options.
 
-    ``arguments`` are the named arguments of ``simulate`` by the names of their settings, and ``options`` the others.
+    ``arguments`` are the named arguments of ``simulate`` keyed by the names of their settings, and ``options`` are its
+    further keyword arguments.
     """
     if not is_data(data):
         raise ConfigError(
@@ -64,9 +65,16 @@ def describe_experiment(
         )
     is_frame = hasattr(data, "columns") and not isinstance(data, Data)
     source = {"name": "file", "path": "the frame"} if is_frame else to_spec("data", data, "data")
-    table = {key: value for key, value in options.items() if key in _TABLE_SETTINGS and source["name"] == "file"}
-    flags = {**arguments, **options, "data": source | table if table else source, "tasks": _spell_tasks(tasks)}
-    flags = {key: value for key, value in flags.items() if value is not None and key not in table}
+    table_settings = {
+        key: value for key, value in options.items() if key in _TABLE_SETTINGS and source["name"] == "file"
+    }
+    flags = {
+        **arguments,
+        **options,
+        "data": source | table_settings if table_settings else source,
+        "tasks": _spell_tasks(tasks),
+    }
+    flags = {key: value for key, value in flags.items() if value is not None and key not in table_settings}
     for key in flags.keys() & {"target", "task_column"}:
         if not isinstance(flags[key], str | int):
             raise ConfigError(
@@ -79,8 +87,8 @@ def describe_experiment(
     settings = combine({}, {key: value for key, value in flags.items() if key not in SHORTHANDS})
     settings = expand_shorthands(settings, flags)
     if is_frame:
-        table = {key: value for key, value in settings["data"].items() if key != "name"}
-        settings["data"] = Given({"name": "frame", **table}, Frame(**table).holding(data))
+        table_settings = {key: value for key, value in settings["data"].items() if key != "name"}
+        settings["data"] = Given({"name": "frame", **table_settings}, Frame(**table_settings).holding(data))
     return settings
 
 
@@ -90,7 +98,7 @@ def _needs_brackets(name: str, data: Any) -> bool:
 
 
 def _spell_tasks(tasks: Any) -> str | None:
-    """Return a choice of tasks as the option ``--tasks`` takes it."""
+    """Return a selection of tasks in the syntax of the option ``--tasks``."""
     if tasks is None or isinstance(tasks, str):
         return tasks
     names = list(tasks) if isinstance(tasks, Iterable) else []

@@ -1,4 +1,4 @@
-"""``dmtl.fit``: from a table to trained models, with defaults that need no tuning."""
+"""The function ``dmtl.fit``, which trains models on a table with defaults that need no tuning."""
 
 from __future__ import annotations
 
@@ -56,9 +56,9 @@ def fit(
     """Fit a model for each task of a table, sharing what the tasks have in common.
 
     The method is ``auto``: a mixed model that screens out tasks which do not fit. Without a formula, every column but
-    the target and the task is a feature. Text columns are categories, and gaps are filled. Under ``mpirun`` every
-    process calls this function, with the same table or with the rows of its own task, and gets the models of its own
-    tasks.
+    the target and the task is a feature. Text columns are categories, and missing values are imputed. Under ``mpirun``
+    every process calls this function, with the same table or with the rows of its own task, and gets the models of its
+    own tasks.
 
     Parameters
     ----------
@@ -73,7 +73,7 @@ def fit(
         term names the task and the effects that differ between tasks. With least squares it may have one level within
         the task, as in ``(1 | site/patient)``.
     drop : str or list of str, optional
-        Columns that are no features.
+        Columns that are not used as features.
     categories : str or list of str, optional
         Columns whose numbers are codes of categories.
     loss : {"least-squares", "logistic", "softmax", "poisson", "negative-binomial"}, optional
@@ -91,10 +91,10 @@ def fit(
         Screen out tasks that do not fit. With False, and ``random`` or a grouping term, this is the classical mixed
         model.
     certify : int, default=0
-        The number of tasks that may be wrong in any way while the certified interval of each effect still holds; 0 for
-        a fifth of the tasks.
+        The number of tasks that may be wrong in any way while the certified interval of each effect still holds. With
+        0, it is a fifth of the tasks.
     folds : int, default=5
-        Folds of the cross-validation; 0 for none.
+        The number of folds of the cross-validation, or 0 for no cross-validation.
     calibration : float, default=0
         The share of each task's rows that is kept out of the fit, for conformal intervals.
     out : str or pathlib.Path, optional
@@ -103,8 +103,8 @@ def fit(
         Show the progress of a long fit if standard error is a terminal.
     comm : mpi4py.MPI.Intracomm, optional
         The processes that fit together, all of which call this function; ``MPI.COMM_SELF`` for a fit of this process
-        alone. By default they are all of the job, but each process of an ``MPIPoolExecutor`` fits alone. The fit works
-        on a duplicate, and leaves the program's messages alone.
+        alone. By default they are all processes of the job, but each process of an ``MPIPoolExecutor`` fits alone. The
+        fit works on a duplicate of the communicator, and leaves the program's messages alone.
     **options
         Options of ``dmtl run``, such as ``features``, ``topology``, ``byzantine``, ``attack``, ``seed`` and
         ``overwrite``; and how the table is read: ``gaps`` (further cells that mean no value), ``decimal``,
@@ -165,37 +165,38 @@ def fit(
         options={**options, "out": out},
     )
 
-    trust = TrustLog()
+    trust_log = TrustLog()
     backends: list[Backend] = []
 
     def run(plan: Plan, backend: Backend, files: RunFiles | None) -> Outcome:
         backend.shares_results = bool(plan.seat and (plan.byzantine or (folds and shares_errors(plan))))
         backends.append(backend)
         log_inferences(plan.inferences if backend.first else ())
-        observers = [trust] if plan.byzantine else []
+        observers = [trust_log] if plan.byzantine else []
         return Runner(plan, backend, observers, files=files, history=True, progress=False, measures_attack=True).run()
 
     try:
         with collect_rarely(), Stages(progress) as stages:
-            fitted = Fitter(request, stages, comm=comm).fit(run, writes=bool(out))
+            fit_result = Fitter(request, stages, comm=comm).fit(run, writes=bool(out))
     except AgreedError as error:
         error.raise_documented()
-    record, events = gather_results(fitted, trust, backends[0])
-    warn(warn_of_cuts(fitted.plan))
-    fitted.outcome.warn()
-    if not fitted.models:
+    record, events = gather_results(fit_result, trust_log, backends[0])
+    warn(warn_of_cuts(fit_result.plan))
+    fit_result.outcome.warn()
+    if not fit_result.models:
         raise TransportError("the fit has stopped, because it cannot go on without a rank that it has lost.")
-    trained = Trained.in_memory(fitted.models, list_evaluations(fitted.outcome.history, fitted.models))
+    trained = Trained.in_memory(fit_result.models, list_evaluations(fit_result.outcome.history, fit_result.models))
     attach_record(trained, record)
     summary = trained.summary()
-    if fitted.plan.byzantine:
-        trained.defence = judge_events(fitted.plan, events, summary)
+    if fit_result.plan.byzantine:
+        trained.defence = judge_events(fit_result.plan, events, summary)
     warn([*describe_flagged(summary), *([] if summary.converged else [NOT_CONVERGED])])
     warn([note for note in summary.notes if note.startswith(WILD_COUNTS)])
     return trained
 
 
 def _as_names(columns: str | int | Iterable[str] | None) -> list[str]:
+    """Return one column name, several of them, or None as a list of strings."""
     if columns is None:
         return []
     return [str(columns)] if isinstance(columns, str | int | float) else [*map(str, columns)]

@@ -1,4 +1,4 @@
-"""The history of a run in memory, in the form of its stored evaluations."""
+"""Converting the history of a run in memory to the rows of its stored evaluations."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def list_evaluations(history: Mapping[str, NDArray[Any]], labels: Iterable[str])
     curves = {name: values.tolist() for name, values in history.items()}
     rounds = curves.pop("round", [])
     return [
-        {"task": label, "round": number, **{name: values[row][column] for name, values in curves.items()}}
+        {"task": label, "round": round_number, **{name: values[row][column] for name, values in curves.items()}}
         for column, label in enumerate(labels)
-        for row, number in enumerate(rounds)
+        for row, round_number in enumerate(rounds)
     ]

@@ -28,14 +28,14 @@ from dmtl.runtime.observers import warn
 __all__ = ["collect_models", "describe_arrays", "is_arrays", "predict_rows"]
 
 _MOST_CLASSES = 10
-"""Unless the loss decides, integer targets with more different values are quantities."""
+"""Integer targets with more distinct values than this are treated as numbers, unless the loss needs classes."""
 _OF_NUMBERS = (*SQUARED_LOSSES, *NUMBER_LOSSES)
 
 _Rows = tuple[NDArray[np.float64], NDArray[Any]]
 
 
 class TaskArrays(Data):
-    """Rows that are in memory already."""
+    """A data source whose rows are in memory already."""
 
     own: ClassVar[bool] = True
 
@@ -47,12 +47,12 @@ class TaskArrays(Data):
 
 
 def is_arrays(task: Any) -> bool:
-    """Return whether a task is given by its rows. A named tuple may also be a task with a loss of its own."""
+    """Return whether a task is given as a tuple or list of arrays. A named tuple with ``grad`` is a task object."""
     return isinstance(task, tuple | list) and not hasattr(task, "grad")
 
 
 def describe_arrays(tasks: Sequence[Any], loss: Any, test: Any) -> tuple[dict[str, Any], NDArray[Any]]:
-    """Return the settings of a run on these arrays, and the sorted classes, of which numbers have none."""
+    """Return the settings of a run on these arrays, and the sorted classes, which are empty for numeric targets."""
     for rank, task in enumerate(tasks):
         if not is_arrays(task) or len(task) not in (2, 4):
             raise ConfigError(f"tasks[{rank}] is neither (X, y) nor (X, y, X_test, y_test). Give all tasks as arrays.")
@@ -65,11 +65,11 @@ def describe_arrays(tasks: Sequence[Any], loss: Any, test: Any) -> tuple[dict[st
         if not (is_complete and all(is_arrays(pair) and len(pair) == 2 for pair in test)):
             raise ConfigError(f"test needs a pair (X, y) for each of the {len(tasks)} tasks, or a share such as 0.3.")
         test_pairs = test
-    first = tasks[0][0]
-    parts = {(rank, False): _read_rows(task[:2], first, f"tasks[{rank}]") for rank, task in enumerate(tasks)}
+    first_features = tasks[0][0]
+    parts = {(rank, False): _read_rows(task[:2], first_features, f"tasks[{rank}]") for rank, task in enumerate(tasks)}
     for rank, pair in enumerate(test_pairs):
         if pair:
-            parts[rank, True] = _read_rows(pair, first, f"the test rows of task {rank}")
+            parts[rank, True] = _read_rows(pair, first_features, f"the test rows of task {rank}")
     y, classes = _encode_targets([y for _, y in parts.values()], loss)
     x = np.concatenate([x for x, _ in parts.values()])
     sizes = [len(y) for _, y in parts.values()]
@@ -84,7 +84,7 @@ def describe_arrays(tasks: Sequence[Any], loss: Any, test: Any) -> tuple[dict[st
         group,
         len(classes),
         test=is_test if is_test.any() else None,
-        features=tuple(map(str, getattr(first, "columns", ()))),
+        features=tuple(map(str, getattr(first_features, "columns", ()))),
         kinds=tuple(map(str, classes)),
         missing="shrunk",
     )
@@ -99,20 +99,20 @@ def collect_models(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState
     parameters = []
     for node, state in zip(nodes, states, strict=True):
         model = model_of(plan, node, state)
-        assert model is not None  # Only shifted features give none.
+        assert model is not None  # Only a run with shifted features has no model.
         models.append(model)
-        linear = linear_form(model)
-        parameters.append(np.vstack(linear).ravel() if linear else state.x)
+        slopes_and_intercepts = linear_form(model)
+        parameters.append(np.vstack(slopes_and_intercepts).ravel() if slopes_and_intercepts else state.x)
     return models, np.array(parameters, plan.config.dtype)
 
 
-def predict_rows(model: Model, classes: NDArray[Any], given: Any) -> NDArray[Any]:
-    """Return a model's numbers or most probable ``classes`` for some rows."""
-    x = _read_matrix(given, "predict")
+def predict_rows(model: Model, classes: NDArray[Any], features: Any) -> NDArray[Any]:
+    """Return a model's predicted numbers, or the most probable of the ``classes``, for the rows of ``features``."""
+    x = _read_matrix(features, "predict")
     facts = model.facts
     if x.shape[1] != facts.columns:
         raise ConfigError(f"predict: X has {x.shape[1]} columns, and the tasks have {facts.columns}. Give the same.")
-    if facts.features and tuple(map(str, getattr(given, "columns", facts.features))) != facts.features:
+    if facts.features and tuple(map(str, getattr(features, "columns", facts.features))) != facts.features:
         raise ConfigError("predict: X has other columns than the tasks. Give the same ones, in the same order.")
     trained = Trained.in_memory({facts.label: model}, [])
     task_rows = {facts.label: np.arange(len(x))}
@@ -122,52 +122,64 @@ def predict_rows(model: Model, classes: NDArray[Any], given: Any) -> NDArray[Any
     return predictions
 
 
-def _read_matrix(given: Any, where: str) -> NDArray[np.float64]:
-    """Return features as a matrix, in which NaN is a missing value."""
-    given = dense(compressed(given), "simulate") if hasattr(given, "tocsr") else given
+def _read_matrix(features: Any, context: str) -> NDArray[np.float64]:
+    """Return features as a dense matrix with NaN for missing values. ``context`` names the input in error messages."""
+    features = dense(compressed(features), "simulate") if hasattr(features, "tocsr") else features
     try:
-        x = np.asarray(given, np.float64)
+        x = np.asarray(features, np.float64)
     except (TypeError, ValueError):
-        raise ConfigError(f"{where}: X is not a matrix of numbers. Encode its text, or use dmtl.fit.") from None
+        raise ConfigError(f"{context}: X is not a matrix of numbers. Encode its text, or use dmtl.fit.") from None
     if x.ndim != 2 or not x.size:
-        raise ConfigError(f"{where}: X has the shape {x.shape}. Give a matrix with at least one row and one column.")
+        raise ConfigError(f"{context}: X has the shape {x.shape}. Give a matrix with at least one row and one column.")
     if np.isinf(x).any():
-        raise ConfigError(f"{where}: X has an infinite value. Give finite numbers, or NaN where one is missing.")
+        raise ConfigError(f"{context}: X has an infinite value. Give finite numbers, or NaN where one is missing.")
     return x
 
 
-def _read_rows(pair: Sequence[Any], first: Any, where: str) -> _Rows:
-    """Check features and targets against each other, and against the ``first`` task's features."""
-    x = _read_matrix(pair[0], where)
-    if x.shape[1] != np.shape(first)[1]:
-        raise ConfigError(f"{where}: X has {x.shape[1]} columns, and tasks[0] has {np.shape(first)[1]}. Give the same.")
-    if hasattr(first, "columns") and [*getattr(pair[0], "columns", first.columns)] != [*first.columns]:
-        raise ConfigError(f"{where}: X has other columns than tasks[0]. Give the same ones, in the same order.")
+def _read_rows(pair: Sequence[Any], first_features: Any, context: str) -> _Rows:
+    """Return a pair of features and targets as arrays, checked against each other and against ``first_features``.
+
+    ``first_features`` are those of the first task, and ``context`` names the pair in error messages.
+    """
+    x = _read_matrix(pair[0], context)
+    if x.shape[1] != np.shape(first_features)[1]:
+        raise ConfigError(
+            f"{context}: X has {x.shape[1]} columns, and tasks[0] has {np.shape(first_features)[1]}. Give the same."
+        )
+    if hasattr(first_features, "columns") and [*getattr(pair[0], "columns", first_features.columns)] != [
+        *first_features.columns
+    ]:
+        raise ConfigError(f"{context}: X has other columns than tasks[0]. Give the same ones, in the same order.")
     y = np.asarray(pair[1])
     if y.shape not in ((len(x),), (len(x), 1)):
-        raise ConfigError(f"{where}: y has the shape {y.shape}, and X has {len(x)} rows. Give a target for each row.")
+        raise ConfigError(f"{context}: y has the shape {y.shape}, and X has {len(x)} rows. Give a target for each row.")
     y = y.ravel()
     if y.dtype == object and len({isinstance(value, str) for value in y}) == 1:
         y = np.array(y.tolist())
     if y.dtype.kind not in "biufU" or (y.dtype.kind == "f" and not np.isfinite(y).all()):
-        raise ConfigError(f"{where}: y has a value that is no finite number and no class. Leave such rows out.")
+        raise ConfigError(f"{context}: y has a value that is no finite number and no class. Leave such rows out.")
     return x, y
 
 
 def _encode_targets(parts: Sequence[NDArray[Any]], loss: Any) -> _Rows:
-    """Return all targets as numbers, and their classes."""
-    name = name_loss(translate("task", to_spec("task", loss, "loss"))) if loss else ""
+    """Return the concatenated targets as floats, and the sorted classes, which are empty for numeric targets.
+
+    Classes are encoded by their indices.
+    """
+    loss_name = name_loss(translate("task", to_spec("task", loss, "loss"))) if loss else ""
     is_text = [part.dtype.kind == "U" for part in parts]
-    if any(is_text) and (name in _OF_NUMBERS or not all(is_text)):
+    if any(is_text) and (loss_name in _OF_NUMBERS or not all(is_text)):
         raise ConfigError("y has text where numbers are needed. Give numbers, or classes in all tasks and no loss.")
     y = np.concatenate(parts)
     classes, codes = np.unique(y, return_inverse=True)
-    is_whole = y.dtype.kind != "f" or bool((classes % 1 == 0).all())
-    if name in CLASS_LOSSES and not (is_whole and len(classes) > 1):
-        raise ConfigError(f"the loss {name!r} needs two or more classes as y. For numbers give loss='least-squares'.")
-    most = 2 if y.dtype.kind == "f" else _MOST_CLASSES
-    has_classes = any(is_text) or (is_whole and 1 < len(classes) <= most)
-    if name in _OF_NUMBERS or not (has_classes or name in CLASS_LOSSES):
+    is_integral = y.dtype.kind != "f" or bool((classes % 1 == 0).all())
+    if loss_name in CLASS_LOSSES and not (is_integral and len(classes) > 1):
+        raise ConfigError(
+            f"the loss {loss_name!r} needs two or more classes as y. For numbers give loss='least-squares'."
+        )
+    max_classes = 2 if y.dtype.kind == "f" else _MOST_CLASSES
+    has_classes = any(is_text) or (is_integral and 1 < len(classes) <= max_classes)
+    if loss_name in _OF_NUMBERS or not (has_classes or loss_name in CLASS_LOSSES):
         return y.astype(np.float64), classes[:0]
     if len(classes) == 1:
         raise ConfigError(f"y has 1 class, {str(classes[0])!r}. Give rows of at least two classes.")

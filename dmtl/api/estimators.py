@@ -52,13 +52,13 @@ ONLY = "all"
 
 
 def _copy_string(text: str) -> str:
-    """Return an equal string that is another object, whereas equal literals may be one and the same."""
+    """Return an equal string with a new identity. Equal string literals may be the same object."""
     return "".join(list(text))
 
 
 _DEFAULT_ALGORITHM = _copy_string("laplacian")
-"""``is`` tells this default from the user's choice of the same method, also after ``clone``. scikit-learn allows no
-sentinel class as a default."""
+"""``is`` distinguishes this default from the user's choice of the same method, also after ``clone``. scikit-learn
+allows no sentinel class as a default."""
 _DEFAULT_WARNING = (
     "algorithm was left to its default, 'laplacian', which pulls neighbouring tasks together with a fixed strength; "
     "you probably mean algorithm='auto' or dmtl.fit. Name 'laplacian' to keep it without this warning."
@@ -66,9 +66,9 @@ _DEFAULT_WARNING = (
 
 
 class _MultiTask(BaseEstimator):  # type: ignore[misc]
-    """What both estimators have in common."""
+    """The base class of the multi-task regressor and classifier."""
 
-    # Pickles of releases without these parameters find them here.
+    # These defaults serve pickles from releases that lacked the parameters.
     task: str | int | None = None
     features: Any = None
     personalise: bool | None = None
@@ -128,10 +128,10 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         """Return the slopes (``part`` 0) or the intercepts (1) of all tasks."""
         check_is_fitted(self)
         forms = [linear_form(self.network_.model(task)) for task in self.tasks_]
-        stacked = np.array([form[part].T for form in forms if form])
-        if len(stacked) < len(forms):
+        coefficients = np.array([form[part].T for form in forms if form])
+        if len(coefficients) < len(forms):
             raise AttributeError("only linear models have coef_ and intercept_. See network_.models.")
-        return stacked if isinstance(self, ClassifierMixin) else stacked[:, 0]
+        return coefficients if isinstance(self, ClassifierMixin) else coefficients[:, 0]
 
     def _read_rows(self, x: Any, tasks: ArrayLike | None, reset: bool) -> tuple[Features, NDArray[np.str_] | None]:
         """Return the features and the name of each row's task, or None if nothing names the tasks."""
@@ -145,6 +145,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         return features, None if tasks is None else read_task_names(tasks, features.rows)
 
     def _read_training_data(self, x: Any, y: ArrayLike, tasks: ArrayLike | None) -> Arrays:
+        """Validate the arguments of ``fit``, and return them as the data source of a run."""
         classify = isinstance(self, ClassifierMixin)
         features, row_tasks = self._read_rows(x, tasks, reset=True)
         shape = np.shape(y) if hasattr(y, "shape") else np.asarray(y).shape
@@ -165,11 +166,11 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
 
     @entry_point("frame")
     def _fit(self, data: Arrays) -> None:
-        """Run the network on these rows and keep its models."""
+        """Train the network of tasks on these rows, and set the fitted attributes."""
         runner, outcome = self._run_on_mpi(data) if self._is_rank() else _run(plan_for_runner(self._configure(data)))
         plan = runner.plan
-        trained = (model_of(plan, node, state) for node, state in zip(runner.nodes, outcome.states, strict=True))
-        models = {model.facts.label: model for model in trained if model}
+        rank_models = (model_of(plan, node, state) for node, state in zip(runner.nodes, outcome.states, strict=True))
+        models = {model.facts.label: model for model in rank_models if model}
         self.network_ = Trained.in_memory(models, list_evaluations(outcome.history, models))
         self.tasks_ = np.array(self.network_.tasks)
         self._has_target_columns = isinstance(data, TargetColumns)
@@ -183,10 +184,11 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         is_default = self.algorithm is _DEFAULT_ALGORITHM and "algorithm" not in gathered(self.settings or {})
         if is_default and plan.several_tasks:
             warn([_DEFAULT_WARNING])
-        unconverged = outcome.unconverged or _describe_too_few_rounds(plan, outcome)
-        outcome._replace(unconverged=unconverged).warn(ConvergenceWarning)
+        convergence_warning = outcome.unconverged or _describe_too_few_rounds(plan, outcome)
+        outcome._replace(unconverged=convergence_warning).warn(ConvergenceWarning)
 
     def _is_rank(self) -> bool:
+        """Return whether this process runs as a rank of an MPI job."""
         return is_rank(gathered(self.settings or {}).get("transport"))
 
     def _configure(self, data: Arrays) -> Config:
@@ -215,7 +217,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
             config = load(settings | {"rank_order": "nodes"})  # Programs rely on this order of the rows of coef_.
         if len(data.tasks) > 1 or config.partition != NATURAL or self._is_rank():
             return config
-        # A single task learns alone, but a wrong name should not wait for other data to show.
+        # A single task learns alone. The components are still built, so that a wrong name raises an error now.
         make("algorithm", config.algorithm)
         make("topology", config.topology)
         make_screen(with_budget([{"name": "average"} if spec == {"name": "auto"} else spec for spec in config.screen]))
@@ -285,13 +287,13 @@ class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]
         Further options of ``dmtl run``, such as ``{"byzantine": 1, "attack": "alie"}``. Files are written only with
         ``"out"`` or ``"name"``.
     task : str or int, optional
-        The name or position of the column of ``X`` that holds each row's task. It is no feature. Scorers,
+        The name or position of the column of ``X`` that holds each row's task. It is not a feature. Scorers,
         ``cross_val_predict`` and ``permutation_importance`` need it, since they pass only ``X`` to ``predict``.
     features : str or FeatureMap, optional
         A map of the features for nonlinear models, such as ``"auto"`` or ``"rbf"``.
     personalise : bool, optional
         Whether each rank finishes by weighing its neighbours' models against learning alone, on its own rows. By
-        default it does with ``screen="auto"``, for linear tasks, except equal tasks of classes.
+        default it does with ``screen="auto"``, for linear tasks, except for identical classification tasks.
 
     Attributes
     ----------
@@ -302,26 +304,26 @@ class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]
     coef_names_ : ndarray of shape (n_features,)
         The features of the coefficients. A column of text gives one per category, such as ``"ward=inner"``.
     tasks_ : ndarray of shape (n_tasks,)
-        The names of the tasks. Under MPI, those of this process.
+        The names of the tasks. Under MPI, they are the tasks of this process.
     network_ : Trained
         The models of all tasks.
     notes_ : tuple of str
-        How the columns were read, and what ``"auto"`` has chosen.
+        How the columns were read, and the choices that ``"auto"`` has made.
     best_params_ : dict
-        What `tune` has chosen, such as ``{"strength": "20%", "l2": 0.01}``; empty without it. Where ranks choose for
-        themselves, it is the choice of the first.
+        The values that `tune` has chosen, such as ``{"strength": "20%", "l2": 0.01}``; empty without it. Where ranks
+        choose for themselves, it is the choice of the first rank.
     n_iter_ : int
         The number of communication rounds.
     history_ : dict of ndarray
         Learning curves: ``"round"`` of shape (n_evaluations,), ``"loss"`` of shape (n_evaluations, n_tasks).
     n_features_in_ : int
-        The number of columns of ``X``, with that of the tasks.
+        The number of columns of ``X``, including the column of tasks.
     feature_names_in_ : ndarray of shape (n_features_in_,)
-        Their names, if ``X`` was a data frame.
+        The names of these columns, if ``X`` was a data frame.
 
     See Also
     --------
-    MultiTaskClassifier : The same for classes.
+    MultiTaskClassifier : The corresponding estimator for classification.
 
     Examples
     --------
@@ -445,13 +447,13 @@ class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
         Further options of ``dmtl run``, such as ``{"byzantine": 1, "attack": "alie"}``. Files are written only with
         ``"out"`` or ``"name"``.
     task : str or int, optional
-        The name or position of the column of ``X`` that holds each row's task. It is no feature. Scorers,
+        The name or position of the column of ``X`` that holds each row's task. It is not a feature. Scorers,
         ``cross_val_predict`` and ``permutation_importance`` need it, since they pass only ``X`` to ``predict``.
     features : str or FeatureMap, optional
         A map of the features for nonlinear models, such as ``"auto"`` or ``"rbf"``.
     personalise : bool, optional
         Whether each rank finishes by weighing its neighbours' models against learning alone, on its own rows. By
-        default it does with ``screen="auto"``, for linear tasks, except equal tasks of classes.
+        default it does with ``screen="auto"``, for linear tasks, except for identical classification tasks.
 
     Attributes
     ----------
@@ -464,26 +466,26 @@ class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
     coef_names_ : ndarray of shape (n_features,)
         The features of the coefficients. A column of text gives one per category, such as ``"ward=inner"``.
     tasks_ : ndarray of shape (n_tasks,)
-        The names of the tasks. Under MPI, those of this process.
+        The names of the tasks. Under MPI, they are the tasks of this process.
     network_ : Trained
         The models of all tasks.
     notes_ : tuple of str
-        How the columns were read, and what ``"auto"`` has chosen.
+        How the columns were read, and the choices that ``"auto"`` has made.
     best_params_ : dict
-        What `tune` has chosen, such as ``{"strength": "20%", "l2": 0.01}``; empty without it. Where ranks choose for
-        themselves, it is the choice of the first.
+        The values that `tune` has chosen, such as ``{"strength": "20%", "l2": 0.01}``; empty without it. Where ranks
+        choose for themselves, it is the choice of the first rank.
     n_iter_ : int
         The number of communication rounds.
     history_ : dict of ndarray
         Learning curves: ``"round"`` of shape (n_evaluations,), ``"loss"`` of shape (n_evaluations, n_tasks).
     n_features_in_ : int
-        The number of columns of ``X``, with that of the tasks.
+        The number of columns of ``X``, including the column of tasks.
     feature_names_in_ : ndarray of shape (n_features_in_,)
-        Their names, if ``X`` was a data frame.
+        The names of these columns, if ``X`` was a data frame.
 
     See Also
     --------
-    MultiTaskRegressor : The same for numbers.
+    MultiTaskRegressor : The corresponding estimator for regression.
 
     Examples
     --------
@@ -600,10 +602,10 @@ def _score_columns(y: ArrayLike, predictions: NDArray[Any], sample_weight: Any) 
     check_consistent_length(targets, sample_weight)
     weights = np.ones(len(targets)) if sample_weight is None else np.asarray(sample_weight)
     scores = []
-    for column, predicted in zip(targets.T, predictions.T, strict=True):
+    for column, column_predictions in zip(targets.T, predictions.T, strict=True):
         is_known = ~np.isnan(column)
         if is_known.sum() > 1 and weights[is_known].any():
-            scores.append(r2_score(column[is_known], predicted[is_known], sample_weight=weights[is_known]))
+            scores.append(r2_score(column[is_known], column_predictions[is_known], sample_weight=weights[is_known]))
     if not scores:
         warnings.warn(
             "R^2 is not defined, because no column of y has two targets.", UndefinedMetricWarning, stacklevel=3
@@ -613,6 +615,7 @@ def _score_columns(y: ArrayLike, predictions: NDArray[Any], sample_weight: Any) 
 
 
 def _run(plan: Plan, backend: Backend | None = None) -> tuple[Runner, Outcome]:
+    """Run a plan, and return its runner and outcome. Files are written only with the setting ``out`` or ``name``."""
     files = RunFiles(plan) if plan.config.out or plan.config.name != Config().name else None
     runner = Runner(plan, backend, files=files, history=True)
     log_inferences(plan.inferences if runner.backend.first else ())
@@ -625,7 +628,7 @@ def _describe_too_few_rounds(plan: Plan, outcome: Outcome) -> str:
     if plan.method.planned_rounds:
         return describe_unfinished(plan.method, config)
     if config.stop or config.stream or config.tune or plan.last_third or outcome.reason != "rounds":
-        return ""  # The run has judged that itself, or its losses are not comparable.
-    before_last_third = int(np.searchsorted(outcome.history["round"], 2 * config.rounds // 3, side="right")) - 1
-    losses = zip(plan.held, outcome.history["loss"][[0, before_last_third, -1]].T.tolist(), strict=True)
+        return ""  # The run has judged its convergence itself, or its losses are not comparable.
+    two_thirds_index = int(np.searchsorted(outcome.history["round"], 2 * config.rounds // 3, side="right")) - 1
+    losses = zip(plan.held, outcome.history["loss"][[0, two_thirds_index, -1]].T.tolist(), strict=True)
     return describe_unconverged(config.rounds, [curve for rank, curve in losses if rank not in plan.byzantine])

@@ -48,7 +48,8 @@ if TYPE_CHECKING:
 __all__ = ["Result", "simulate"]
 
 _DEFAULTS = {"screen": "average", "weights": "auto", "dtype": "float64", "stop": "", "rounds": 0, "eval_every": 0}
-"""The settings that count as left open if they have these values."""
+"""The default arguments of ``simulate``. A setting with such a value counts as unstated, so the planner may choose it.
+"""
 
 
 @dataclass(frozen=True, repr=False)
@@ -72,7 +73,8 @@ class Result:
     warnings : tuple of str
         Reasons why the result may differ from what you expect.
     following : str, default=""
-        For neural networks under ``"auto"``: how many ranks followed their neighbours, how far, and why others did not.
+        For neural networks under ``"auto"``, a sentence that says how many ranks followed their neighbours, how far,
+        and why others did not.
 
     Examples
     --------
@@ -93,11 +95,11 @@ class Result:
 
     @cached_property
     def defence(self) -> Defence | None:
-        """What became of an attack: ``verdict``, ``sentence`` and ``ranks``; None without Byzantine ranks.
+        """The outcome of an attack, with ``verdict``, ``sentence`` and ``ranks``, or None without Byzantine ranks.
 
         If the tasks were arrays or objects, the first access repeats the run beside one in which these ranks are
-        silent. A pickle then has the verdict only if it was read before, and that of a continued run is 'unknown'
-        unless the settings decide it.
+        silent. A pickle then has the verdict only if it was read before pickling. The verdict of a continued run is
+        'unknown' unless the settings decide it.
         """
         judge: Callable[[], Defence] | None = vars(self).get("_judge")
         return judge() if judge else None
@@ -192,7 +194,7 @@ class Result:
         return display
 
     def __getstate__(self) -> dict[str, Any]:
-        return {name: value for name, value in vars(self).items() if name != "_judge"}  # Tasks need not pickle.
+        return {name: value for name, value in vars(self).items() if name != "_judge"}  # Tasks may be unpicklable.
 
 
 def simulate(
@@ -276,7 +278,7 @@ def simulate(
         Whether to run, with a warning, a combination that would be refused because it has no guarantee.
     personalise : bool, optional
         Whether each rank finishes by weighing its neighbours' models against learning alone, on its own rows. By
-        default it does with ``screen="auto"``, for linear tasks, except equal tasks of classes.
+        default it does with ``screen="auto"``, for linear tasks, except for identical classification tasks.
     loss : TaskSettings or str, optional
         The loss, such as ``"logistic:l2=0.1"`` or ``"mlp"``. By default classes get logistic or softmax regression, and
         numbers least squares. In arrays, text, two whole numbers and up to ten different integers are classes.
@@ -378,7 +380,7 @@ def simulate(
     if data is not None:
         if states is not None:
             raise ConfigError("states continue only runs on arrays or task objects. With data, give more rounds.")
-        # The planner must be able to tell what the caller has left open.
+        # The planner must know which settings the caller has not stated.
         arguments = {key: value for key, value in settings.items() if not _is_default(key, value)}
         arguments |= {"task": loss, "test": test, "target": target, "task_column": task}
         return _simulate_data(describe_experiment(data, tasks, arguments, options), curves)
@@ -446,15 +448,17 @@ def _simulate_tasks(
         raise ConfigError(f"there are {len(states)} states and {len(nodes)} tasks. Give those of the same network.")
     states = [_wrap_state(node, state) for node, state in zip(nodes, states, strict=True)] if states else None
     outcome = Runner(plan, Local(nodes), [Warner()], states=states, history=curves).run()
-    is_new = outcome.unconverged and outcome.unconverged not in outcome.warnings
-    final_warnings = [outcome.unconverged] if is_new else []
-    following, doubt = describe_following(rank.get for rank in collect_following(nodes, outcome.states, plan.byzantine))
-    final_warnings += [doubt] if doubt else []
+    is_new_warning = outcome.unconverged and outcome.unconverged not in outcome.warnings
+    final_warnings = [outcome.unconverged] if is_new_warning else []
+    following, following_warning = describe_following(
+        rank.get for rank in collect_following(nodes, outcome.states, plan.byzantine)
+    )
+    final_warnings += [following_warning] if following_warning else []
     if LIMITED_SHARE in outcome.history:
         shares = np.delete(outcome.history[LIMITED_SHARE][-1], [*plan.byzantine])
         final_warnings += filter(None, [describe_limited_tests(shares.tolist())])
     warn(final_warnings)
-    if outcome.falling and not states:  # A caller who continues a run piece by piece knows that it is unfinished.
+    if outcome.falling and not states:  # A caller who continues a run in several calls knows that it is unfinished.
         log_inferences([outcome.falling.replace("--rounds", "rounds")])
     result = Result(
         models=np.array([state.x for state in outcome.states]),
@@ -478,52 +482,55 @@ def _simulate_tasks(
 def _judge_attack(
     settings: Mapping[str, Any], tasks: Sequence[Any] | None, states: Sequence[NodeState] | None
 ) -> Defence:
-    """Repeat a simulation from the ``states`` at which it began, and return its defence."""
+    """Repeat a simulation from the ``states`` at which it began, and return the verdict on its attack."""
     plan = _continue_plan(plan_for_runner(load(settings), tasks=tasks), states[0].view.round if states else 0, True)
-    trust = TrustLog()
-    runner = Runner(plan, None, [trust], states=states, progress=False, measures_attack=True)
+    trust_log = TrustLog()
+    runner = Runner(plan, None, [trust_log], states=states, progress=False, measures_attack=True)
     outcome = runner.run(judge=False)
-    return judge_run(plan, trust.rounds, outcome.influences, warnings=outcome.warnings)
+    return judge_run(plan, trust_log.rounds, outcome.influences, warnings=outcome.warnings)
 
 
-def _continue_plan(plan: Plan, rounds_done: int, curves: bool) -> Plan:
-    """Shift a plan by the rounds already done. Without curves it evaluates only to check for convergence."""
-    last_round = rounds_done + plan.config.rounds
-    last_third = rounds_done + plan.last_third if plan.last_third else 0
+def _continue_plan(plan: Plan, completed_rounds: int, curves: bool) -> Plan:
+    """Return the plan with its round numbers shifted by ``completed_rounds``.
+
+    Without ``curves``, the plan evaluates the models only to check for convergence.
+    """
+    last_round = completed_rounds + plan.config.rounds
+    last_third = completed_rounds + plan.last_third if plan.last_third else 0
     eval_every = plan.config.every if curves else last_third or last_round
     config = msgspec.structs.replace(plan.config, rounds=last_round, eval_every=eval_every)
     return replace(plan, config=config, last_third=last_third)
 
 
 class _StateWithFirstModels(NodeState):
-    """A state that also keeps the neighbours' first models, which a continued run cannot hear again."""
+    """A state that also keeps the neighbours' first models, which a continued run cannot receive again."""
 
     personalising: PersonalisedState | None = None
 
 
 def _wrap_state(node: Node, state: NodeState) -> NodeState:
-    """Wrap a method's state in those of its stopping criterion and of personalising, if the node has them."""
-    outer = node.algorithm
-    earlier = state.personalising if isinstance(state, _StateWithFirstModels) else None
+    """Wrap a method's state in the states of the stopping criterion and of personalisation, if the node has them."""
+    outer_method = node.algorithm
+    earlier_state = state.personalising if isinstance(state, _StateWithFirstModels) else None
     state = NodeState(*state)
-    for method in (outer.inner, outer) if isinstance(outer, Personalised) else (outer,):
+    for method in (outer_method.inner, outer_method) if isinstance(outer_method, Personalised) else (outer_method,):
         if isinstance(method, Until | Personalised):
             state = state._replace(model=method.around(state.model, node.task, state.view))
-    starts_alone = isinstance(outer, Personalised) and outer.starts_alone
-    if earlier is None or not starts_alone or earlier.models.shape != state.model.models.shape:
+    starts_alone = isinstance(outer_method, Personalised) and outer_method.starts_alone
+    if earlier_state is None or not starts_alone or earlier_state.models.shape != state.model.models.shape:
         return state
-    return state._replace(model=earlier._replace(x=state.model.x, inner=state.model.inner, is_finished=False))
+    return state._replace(model=earlier_state._replace(x=state.model.x, inner=state.model.inner, is_finished=False))
 
 
 def _unwrap_state(state: NodeState) -> NodeState:
-    """Unwrap a method's state from its stopping criterion, so that a run with any other can continue from it."""
+    """Return a method's state without its wrappers, so that a run with any stopping criterion can continue from it."""
     if isinstance(state.model, PersonalisedState):
-        unwrapped = _unwrap_state(state._replace(model=state.model.inner))
+        inner_state = _unwrap_state(state._replace(model=state.model.inner))
         if state.model.first_models is None:
-            return unwrapped
-        continuable = _StateWithFirstModels(*unwrapped)
-        continuable.personalising = state.model
-        return continuable
+            return inner_state
+        extended_state = _StateWithFirstModels(*inner_state)
+        extended_state.personalising = state.model
+        return extended_state
     if not isinstance(state.model, Ending):
         return state
     return state._replace(model=state.model.inner, view=state.view._replace(round=state.model.round))

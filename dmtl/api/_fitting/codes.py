@@ -1,4 +1,4 @@
-"""Cells such as 999 or -99, which stand for missing values and would decide the effect of their column."""
+"""Detecting cells such as 999 or -99, which stand for missing values and would dominate the effect of their column."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _USUAL_CODE = re.compile(r"(-9|-?(9+[789]|88+|77+))(\.9+)?")
 
 
 def warn_of_codes(pool: Pool) -> Iterator[str]:
-    """Yield a warning for each column with such cells, among the rows that this process has read."""
+    """Yield a warning for each column that seems to hold codes for missing values, in the rows of this process."""
     if not pool.schema or is_sparse(pool.x):
         return
     columns = {repr(pool.features[index]): pool.x[:, index] for index in pool.schema.list_plain_numbers()}
@@ -26,7 +26,7 @@ def warn_of_codes(pool: Pool) -> Iterator[str]:
     for name, values in columns.items():
         if len(cells := _find_codes(values[~np.isnan(values)])):
             codes = [f"{code:.10g}" for code in np.unique(cells)]
-            # A site that guards its rows shows only what is certainly no measurement.
+            # A site that keeps its rows private shows only the usual codes, which are certainly not measurements.
             if pool.min_count > 1 and not all(map(_USUAL_CODE.fullmatch, codes)):
                 continue
             yield (
@@ -36,43 +36,49 @@ def warn_of_codes(pool: Pool) -> Iterator[str]:
 
 
 def _find_codes(values: Vec) -> Vec:
-    """Return the cells that look like codes. One code can hide another, so the search goes on without it."""
-    remaining = values
+    """Return the cells that look like codes for missing values.
+
+    One code can hide another, so each search runs on the cells that the earlier searches have left.
+    """
+    remaining_values = values
     for find in (_find_remote_cells, _find_remote_cells, _find_repeated_codes):
-        remaining = remaining[~np.isin(remaining, find(remaining))]
-    codes: Vec = values[~np.isin(values, remaining)]
+        remaining_values = remaining_values[~np.isin(remaining_values, find(remaining_values))]
+    codes: Vec = values[~np.isin(values, remaining_values)]
     return codes
 
 
 def _find_repeated_codes(values: Vec) -> Vec:
-    """Return those of the two extremes that are usual codes, recur, and lie a standard deviation beyond the rest."""
-    extremes, counts = np.unique(values, return_counts=True)
-    if len(extremes) < 4:
+    """Return the minimum and the maximum, each if it is a usual code, recurs, and is far from the other values.
+
+    The distance must be more than one standard deviation of these other values.
+    """
+    distinct_values, counts = np.unique(values, return_counts=True)
+    if len(distinct_values) < 4:
         return values[:0]
-    gaps = np.diff(extremes)[[0, -1]]
-    deviation = values[(values > extremes[0]) & (values < extremes[-1])].std()
+    gaps = np.diff(distinct_values)[[0, -1]]
+    deviation = values[(values > distinct_values[0]) & (values < distinct_values[-1])].std()
     counts = counts[[0, -1]]
-    suspects = extremes[[0, -1]][(gaps > deviation) & (counts >= 3) & (counts <= 0.2 * len(values))]
+    suspects = distinct_values[[0, -1]][(gaps > deviation) & (counts >= 3) & (counts <= 0.2 * len(values))]
     return np.array([value for value in suspects if _USUAL_CODE.fullmatch(f"{value:.10g}")])
 
 
 def _find_remote_cells(values: Vec) -> Vec:
-    """Return the rare extreme cells that lie apart, cause most of the variance, and repeat or look like codes."""
-    others = values
+    """Return rare cells that lie far from the rest, cause most of the variance, and recur or look like codes."""
+    ordinary_values = values
     is_code = np.zeros(len(values), np.bool_)
     for _ in range(3):  # A survey may have 997, 998 and 999.
-        if not len(others):
+        if not len(ordinary_values):
             break
-        farthest = others[np.abs(others - others.mean()).argmax()]
-        is_farthest = values == farthest
-        if is_farthest.sum() < 3 and not _USUAL_CODE.fullmatch(f"{farthest:.10g}"):
+        farthest_value = ordinary_values[np.abs(ordinary_values - ordinary_values.mean()).argmax()]
+        is_farthest = values == farthest_value
+        if is_farthest.sum() < 3 and not _USUAL_CODE.fullmatch(f"{farthest_value:.10g}"):
             break
         is_code |= is_farthest
-        others = values[~is_code]
-        if is_code.mean() > 0.2 or not np.ptp(others):
+        ordinary_values = values[~is_code]
+        if is_code.mean() > 0.2 or not np.ptp(ordinary_values):
             break
         codes: Vec = values[is_code]
-        gap = np.maximum(codes - others.max(), others.min() - codes).min()
-        if gap > np.ptp(others) and values.var() > 2 * others.var():
+        gap = np.maximum(codes - ordinary_values.max(), ordinary_values.min() - codes).min()
+        if gap > np.ptp(ordinary_values) and values.var() > 2 * ordinary_values.var():
             return codes
     return values[:0]

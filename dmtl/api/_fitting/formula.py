@@ -1,4 +1,4 @@
-"""The arguments of ``fit`` that a formula stands for."""
+"""Deriving the arguments of ``fit`` from a formula."""
 
 from __future__ import annotations
 
@@ -13,31 +13,31 @@ from dmtl.experiment.settings import to_spec
 __all__ = ["read_arguments"]
 
 
-def read_arguments(text: str, given: Any) -> dict[str, Any]:
-    """Return the fields of the ``given`` request that a formula decides; raise ConfigError where the two disagree."""
+def read_arguments(text: str, request: Any) -> dict[str, Any]:
+    """Return the fields of the ``request`` that the formula ``text`` decides. Raise ConfigError if they conflict."""
     if not isinstance(text, str):
         raise ConfigError(f"the formula is of type {type(text).__name__}. Give a text such as 'y ~ x + (1 | site)'.")
     text = text.encode(errors="surrogateescape").decode(errors="replace")  # An ASCII locale leaves UTF-8 undecoded.
     formula = parse_formula(text)
     conflicts = {
-        "data.target": given.target and tidy(given.target) != formula.response.name,
-        "data.task": formula.task and given.task and tidy(given.task) != formula.task,
-        "data.trials": formula.response.failures and given.trials,
-        "data.drop": {*given.drop} & {*formula.columns},
-        "random": formula.task and [*given.random] not in ([], ["formula"]),
+        "data.target": request.target and tidy(request.target) != formula.response.name,
+        "data.task": formula.task and request.task and tidy(request.task) != formula.task,
+        "data.trials": formula.response.failures and request.trials,
+        "data.drop": {*request.drop} & {*formula.columns},
+        "random": formula.task and [*request.random] not in ([], ["formula"]),
     }
-    if setting := next((setting for setting, differs in conflicts.items() if differs), ""):
+    if setting := next((setting for setting, is_conflict in conflicts.items() if is_conflict), ""):
         raise ConfigError("the formula and " + advise(setting) + " say different things. Leave out one of the two.")
-    if formula.task and given.options.get("features"):
+    if formula.task and request.options.get("features"):
         raise ConfigError(
             advise("features") + " replaces the terms that the formula's grouping term refers to. Leave out one of "
             "the two; " + advise("data.task", formula.task) + " names the tasks without a grouping term."
         )
-    if given.loss:
-        has_other_loss = to_spec("task", given.loss, "loss")["name"] != "least-squares"
+    if request.loss:
+        has_other_loss = to_spec("task", request.loss, "loss")["name"] != "least-squares"
     else:
-        has_other_loss = bool(given.exposure) or formula.implies_counts
-    if formula.level and (has_other_loss or formula.response.failures or given.trials):
+        has_other_loss = bool(request.exposure) or formula.implies_counts
+    if formula.level and (has_other_loss or formula.response.failures or request.trials):
         raise ConfigError(
             f"the formula has the level {formula.level!r} within the task, which only the loss least-squares has. "
             f"Keep (1 | {formula.task}) and sum the rows of each {formula.level!r} into one, or make that column the "
@@ -46,7 +46,7 @@ def read_arguments(text: str, given: Any) -> dict[str, Any]:
     return {
         "formula": text,
         "target": formula.response.name,
-        "task": formula.task or given.task,
-        "loss": given.loss or ("least-squares" if formula.level else None),
-        "random": ["formula"] if formula.task else given.random,
+        "task": formula.task or request.task,
+        "loss": request.loss or ("least-squares" if formula.level else None),
+        "random": ["formula"] if formula.task else request.random,
     }

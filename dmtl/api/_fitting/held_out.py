@@ -1,4 +1,4 @@
-"""The folds of a method without summaries: their rows, and the baselines that predict them."""
+"""Cross-validation of a method without sufficient statistics: the rows of each fold, and the two baselines."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class FoldRows(Data):
     own: ClassVar[bool] = True
 
     def __init__(self, plan: Plan, folds: NDArray[np.int64], fold: int) -> None:
-        """``folds`` (m,) is what ``assign_folds`` returns."""
+        """Take the rows of ``plan``. ``folds`` (m,) has the fold of each row, as ``assign_folds`` returns it."""
         self._pool = replace(plan.pool, test=folds == fold).take_rows(np.flatnonzero(folds != CALIBRATION))
         self._apart = plan.apart
 
@@ -44,7 +44,10 @@ class FoldRows(Data):
 
 
 def predict_alone(plan: Plan, datasets: Mapping[int, Dataset]) -> dict[int, Mat]:
-    """Return what each rank's own training rows predict for its test rows; nothing for other than linear losses."""
+    """Return each rank's test predictions from a model of its own training rows alone.
+
+    The result is empty unless the loss is linear.
+    """
     if (plan.config.task or {}).get("name") not in LINEAR_LOSSES:
         return {}
     tasks: list[Any] = [plan.task.build(data) for data in datasets.values()]
@@ -53,26 +56,35 @@ def predict_alone(plan: Plan, datasets: Mapping[int, Dataset]) -> dict[int, Mat]
 
 
 def predict_pooled(plan: Plan, datasets: Mapping[int, Dataset]) -> dict[int, Mat]:
-    """Return what one model of all training rows predicts for the test rows of each rank."""
+    """Return each rank's test predictions from one model of the training rows of all ranks.
+
+    The result is empty unless the loss is linear and all ranks have the same scale.
+    """
     loss = plan.config.task or {}
     if loss.get("name") not in LINEAR_LOSSES:
         return {}
-    parts = list(datasets.values())
-    first = parts[0]
-    if any((part.level, part.unit) != (first.level, first.unit) for part in parts) or plan.config.standardise == "own":
+    rank_datasets = list(datasets.values())
+    first_dataset = rank_datasets[0]
+    if (
+        any((dataset.level, dataset.unit) != (first_dataset.level, first_dataset.unit) for dataset in rank_datasets)
+        or plan.config.standardise == "own"
+    ):
         return {}
-    arrays = [stacked([getattr(part, name) for part in parts]) for name in ("x", "y", "test_x", "test_y")]
+    arrays = [stacked([getattr(dataset, name) for dataset in rank_datasets]) for name in ("x", "y", "test_x", "test_y")]
     x, y, test_x, test_y = arrays
-    together = Dataset(x, y, x[:0], y[:0], test_x, test_y, first.classes, level=first.level, unit=first.unit)
-    weights = _join_values([part.weights for part in parts])
-    exposure = _join_values([part.exposure for part in parts])
-    task = make("task", {**loss, "l2": "auto"}).build(replace(together, weights=weights, exposure=exposure))
+    pooled_dataset = Dataset(
+        x, y, x[:0], y[:0], test_x, test_y, first_dataset.classes, level=first_dataset.level, unit=first_dataset.unit
+    )
+    weights = _join_values([dataset.weights for dataset in rank_datasets])
+    exposure = _join_values([dataset.exposure for dataset in rank_datasets])
+    task = make("task", {**loss, "l2": "auto"}).build(replace(pooled_dataset, weights=weights, exposure=exposure))
     predictions = task.predictions(task.solution)
-    ends = np.cumsum([len(part.test_y) for part in parts])
+    ends = np.cumsum([len(dataset.test_y) for dataset in rank_datasets])
     return dict(zip(datasets, np.split(predictions, ends[:-1]), strict=True))
 
 
 def _join_values(parts: Sequence[RowValues | None]) -> RowValues | None:
+    """Concatenate the weights or exposures of several ranks' training and test rows. Return None if they have none."""
     values = [part for part in parts if part]
     if not values:
         return None

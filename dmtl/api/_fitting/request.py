@@ -1,4 +1,4 @@
-"""From what a user asks of ``fit`` to the settings of a run."""
+"""Converting the arguments of ``fit`` to the settings of a run."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _TARGET_KINDS = dict.fromkeys(("least-squares", *COUNT_LOSSES), "numbers") | dic
 
 @dataclass(frozen=True, kw_only=True)
 class Request:
-    """The arguments of ``dmtl.fit``, which explains them."""
+    """The arguments of ``dmtl.fit``, whose docstring explains them."""
 
     data: Any
     target: str
@@ -54,7 +54,7 @@ class Request:
     formula: str | None = None
     trials: str | None = None
     options: Mapping[str, Any] = field(default_factory=dict)
-    """Options of ``run`` by their names."""
+    """Further options of ``dmtl run``, by their names."""
 
     def __post_init__(self) -> None:
         for name, value in ({} if self.formula is None else read_arguments(self.formula, self)).items():
@@ -64,31 +64,41 @@ class Request:
         """Return the settings that do not depend on the data; raise ConfigError for a wrong argument."""
         self._check()
         loss = self.loss or ("poisson" if self.exposure else None)
-        own = {"data": self._table_spec(loss), "algorithm": self._method_spec(), "task": loss, "partition": "natural"}
+        fit_settings = {
+            "data": self._table_spec(loss),
+            "algorithm": self._method_spec(),
+            "task": loss,
+            "partition": "natural",
+        }
         options = {key: value for key, value in self.options.items() if key not in FIT_TABLE_OPTIONS}
-        return gathered({**options, **own, "test": float(self.calibration)})
+        return gathered({**options, **fit_settings, "test": float(self.calibration)})
 
     def configure(self, settings: Mapping[str, Any]) -> Config:
-        """Return the configuration with these settings, whose data may be the frame of this request."""
+        """Return the configuration with these ``settings``.
+
+        If the request has a data frame, that becomes the data source.
+        """
         if self._is_path:
             return load(settings)
-        table = {key: value for key, value in settings["data"].items() if key != "name"}
-        source = Frame(**table).holding(self.data)
-        return load({**settings, "data": Given({"name": "frame", **table}, source)})
+        table_settings = {key: value for key, value in settings["data"].items() if key != "name"}
+        source = Frame(**table_settings).holding(self.data)
+        return load({**settings, "data": Given({"name": "frame", **table_settings}, source)})
 
     def plan(self, settings: Mapping[str, Any], collective: Collective | None) -> Plan:
         """Read the table, and return the plan of the run on all rows. All processes of a job call it together."""
         config = self.configure(settings)
 
-        def choose_topology(tasks: int) -> Spec:
-            if tasks > MOST_RANKS:
+        def choose_topology(task_count: int) -> Spec:
+            if task_count > MOST_RANKS:
                 raise ConfigError(
-                    f"{config.data['path']!r} has {tasks:,} tasks, and a fit can have at most {MOST_RANKS:,}. Name a "
-                    "column with larger groups as the task, or fit a sample of the tasks."
+                    f"{config.data['path']!r} has {task_count:,} tasks, and a fit can have at most {MOST_RANKS:,}. "
+                    "Name a column with larger groups as the task, or fit a sample of the tasks."
                 )
             if "topology" in settings:
                 return config.topology
-            return {"name": "random-regular", "d": _NEIGHBOURS} if tasks > _NEIGHBOURS + 1 else {"name": "complete"}
+            return (
+                {"name": "random-regular", "d": _NEIGHBOURS} if task_count > _NEIGHBOURS + 1 else {"name": "complete"}
+            )
 
         plan = plan_for_runner(config, 0, collective, choose_topology=choose_topology)
         if plan.pool.undivided:
@@ -119,8 +129,9 @@ class Request:
             )
 
     def _table_spec(self, loss: Any) -> Spec:
-        table = file_spec(os.fspath(self.data)) if self._is_path else {"name": "file", "path": "the frame"}
-        columns = {
+        """Return the data source's spec, with the role of each column and the kind of target that ``loss`` needs."""
+        source_spec = file_spec(os.fspath(self.data)) if self._is_path else {"name": "file", "path": "the frame"}
+        table_arguments = {
             "target": join_names([self.target] if self.target else []),
             "task": self.task,
             "named_task": self.task == "task",
@@ -133,7 +144,9 @@ class Request:
             **{key: self.options.get(key) for key in FIT_TABLE_OPTIONS},
             "gaps": join_names(self.options.get("gaps", ())),
         }
-        spec: Spec = _TABLE_DEFAULTS | _merge_settings(table, {key: name for key, name in columns.items() if name})
+        spec: Spec = _TABLE_DEFAULTS | _merge_settings(
+            source_spec, {key: name for key, name in table_arguments.items() if name}
+        )
         if len(name_list(spec.get("target", ""))) != 1:
             raise ConfigError(
                 "fit needs one target. Name the column to predict, as in "
@@ -149,6 +162,7 @@ class Request:
         return spec
 
     def _method_spec(self) -> Spec:
+        """Return the spec of the method, with the arguments ``robust``, ``random`` and ``certify`` as its settings."""
         method = to_spec("algorithm", self.options.get("algorithm") or "auto", "algorithm")
         changes: Spec = {} if self.robust else {"robust": False}
         if self.random:
@@ -162,15 +176,17 @@ class Request:
         return method | changes if changes else method
 
 
-def _merge_settings(table: Spec, arguments: Spec) -> Spec:
-    """Return the settings after a table's path with those of ``arguments``; raise ConfigError if they disagree."""
-    merged = table | arguments
-    for key in sorted(table.keys() & arguments.keys()):
+def _merge_settings(path_settings: Spec, arguments: Spec) -> Spec:
+    """Merge the settings that follow a table's path with the ``arguments``. Raise ConfigError if they conflict."""
+    merged_settings = path_settings | arguments
+    for key in sorted(path_settings.keys() & arguments.keys()):
         if key in ("drop", "text", "gaps"):
-            merged[key] = join_names([*dict.fromkeys((*name_list(table[key]), *name_list(arguments[key])))])
-        elif not isinstance(arguments[key], bool) and str(table[key]) != str(arguments[key]):
+            merged_settings[key] = join_names(
+                [*dict.fromkeys((*name_list(path_settings[key]), *name_list(arguments[key])))]
+            )
+        elif not isinstance(arguments[key], bool) and str(path_settings[key]) != str(arguments[key]):
             raise ConfigError(
-                f"{advise(f'data.{key}')} is {arguments[key]}, and the table is given with {key}={table[key]}. "
+                f"{advise(f'data.{key}')} is {arguments[key]}, and the table is given with {key}={path_settings[key]}. "
                 "Give only one of the two."
             )
-    return merged
+    return merged_settings

@@ -1,8 +1,9 @@
-"""The run of one fit.
+"""Planning and running one fit, and the further runs of its cross-validation.
 
 The mixed model fits all rows, the complete rows and the folds in one run; see ``experiment._row_subsets``. Any other
-method has no summaries, so each of its folds is a further run on the rows that the first plan has read. The first run
-writes its files before these, so that they cannot cost the model. Under MPI all processes make them together.
+method has no sufficient statistics, so each of its folds is a further run on the rows that the first plan has read. The
+first run writes its files before the further runs begin, so that the model survives their failure. Under MPI all
+processes make these runs together.
 """
 
 from __future__ import annotations
@@ -57,18 +58,19 @@ from dmtl.runtime.runner import Runner
 __all__ = ["Fitted", "Fitter", "read_run_settings"]
 
 _FIRST_ROWS = 10
-"""A column that numbers the rows counts without a gap for so many; later rows may lack a target."""
+"""A column of row numbers must be consecutive in this many first rows. Later rows may be dropped for lack of a target.
+"""
 _LARGE_WEIGHT = 2.0
 """With this mean weight, intervals are 30 % narrower than those of the same rows with a mean of 1."""
 
 
 class Fitted(NamedTuple):
-    """What a fit has made in this process."""
+    """The results of a fit in this process."""
 
     plan: Plan
     outcome: Outcome
     models: dict[str, Model]
-    """Empty if the run was stopped."""
+    """The model of each task. There are none if the run was stopped."""
     record: FitRecord
 
 
@@ -76,7 +78,7 @@ class Fitter:
     """Plans and runs a request, alone or as one process of an MPI job."""
 
     def __init__(self, request: Request, stages: Stages, owns_job: bool = False, comm: Any = None) -> None:
-        """``stages`` shows the progress; ``owns_job`` and ``comm`` are those of ``MpiBackend``.
+        """Prepare a fit. ``stages`` shows the progress, and ``owns_job`` and ``comm`` are passed to ``MpiBackend``.
 
         Raises ConfigError for a wrong argument.
         """
@@ -91,12 +93,15 @@ class Fitter:
         else:
             self._on_mpi = count_processes(comm) > 1 and not str(transport).startswith("simulated")
         self.backend: Backend = Local()
-        """That of the latest run."""
+        """The backend of the latest run."""
 
     def fit(self, run: Callable[[Plan, Backend, RunFiles | None], Outcome], writes: bool) -> Fitted:
-        """Fit by ``run``, which decides about messages and gets the files of a fit that ``writes`` them.
+        """Plan the fit, execute it by calling ``run``, and cross-validate it.
 
-        Under MPI, errors before round 0 are an AgreedError in all processes.
+        ``run`` decides which messages the user sees. It receives the run's files if ``writes`` is true, and otherwise
+        None.
+
+        Under MPI, an error before round 0 is raised as an AgreedError in all processes.
         """
         self._stages.begin(f"reading {self._settings['data']['path']}")
         plan = self._plan(self._plan_fit, is_first=True)
@@ -123,6 +128,7 @@ class Fitter:
         return Fitted(plan, outcome, models, record)
 
     def _plan_fit(self, collective: Collective | None) -> Plan:
+        """Return the plan of the run on all rows, with the warnings and notes on suspicious columns and weights."""
         plan = self._request.plan(self._settings, collective)
         warnings = (
             *plan.warnings,
@@ -144,7 +150,10 @@ class Fitter:
         )
 
     def _obstacle(self, plan: Plan) -> str:
-        """Return why the processes cannot make further runs together; the same in all of them."""
+        """Return the reason why the processes cannot make further runs together, or an empty string.
+
+        All processes return the same reason.
+        """
         if not isinstance(self.backend, MpiBackend):
             return ""
         if fault_tolerant() or plan.config.on_failure == "continue" or plan.config.asynchronous:
@@ -156,57 +165,68 @@ class Fitter:
 
     def _validate(self, plan: Plan, record: FitRecord) -> FitRecord:
         """Return the record with the cross-validated errors of this process's tasks, or with a note why it has none."""
-        count = int(self._request.folds)
-        folds = assign_folds(plan, count)
+        fold_count = int(self._request.folds)
+        folds = assign_folds(plan, fold_count)
         held_out = defaultdict[str, list[HeldOut]](list)
-        used = {fold for own in self.backend.gather(np.unique(folds[folds >= 0]).tolist()) for fold in own}
+        used_folds = {
+            fold
+            for process_folds in self.backend.gather(np.unique(folds[folds >= 0]).tolist())
+            for fold in process_folds
+        }
         try:
-            for fold in sorted(used & set(range(count))):
-                self._stages.begin(f"cross-validation: fold {fold + 1} of {count}", fold, count)
+            for fold in sorted(used_folds & set(range(fold_count))):
+                self._stages.begin(f"cross-validation: fold {fold + 1} of {fold_count}", fold, fold_count)
                 for rank, rows in self._run_fold(plan, folds, fold).items():
                     held_out[plan.label(rank)].append(rows)
         except DmtlError as error:
-            if self._on_mpi and not isinstance(error, AgreedError):  # the others may be anywhere in that run
+            if self._on_mpi and not isinstance(error, AgreedError):  # The other processes may be anywhere in that run.
                 raise
             return add_note(record, f"There is no cross-validated error, because a fold has failed. {error}".strip())
-        return add_scores(record, held_out, count, has_counts(plan))
+        return add_scores(record, held_out, fold_count, has_counts(plan))
 
-    def _run_fold(self, whole: Plan, folds: NDArray[np.int64], fold: int) -> dict[int, HeldOut]:
-        """Return the predictions for the rows of a fold, of each rank of this process that has some."""
+    def _run_fold(self, full_plan: Plan, folds: NDArray[np.int64], fold: int) -> dict[int, HeldOut]:
+        """Train without the rows of one fold, and return their predictions for each local rank that has such rows.
+
+        ``full_plan`` is the plan of the run on all rows, and ``folds`` (m,) has the fold of each row.
+        """
         config = replace(
             self._request.configure(self._settings),
-            data=Given(dict(whole.config.data), FoldRows(whole, folds, fold)),
-            topology=whole.config.topology,
+            data=Given(dict(full_plan.config.data), FoldRows(full_plan, folds, fold)),
+            topology=full_plan.config.topology,
             tasks="",
-            test=1 / self._request.folds,  # only says that there are test rows: the pool fixes which
-            ranks=whole.topology.size,
-            byzantine=whole.config.byzantine,
+            test=1 / self._request.folds,  # This only enables test rows. The pool decides which they are.
+            ranks=full_plan.topology.size,
+            byzantine=full_plan.config.byzantine,
             rank_order="tasks",  # The rows are in the order of the ranks already.
             checkpoint_every=0,
             trace=False,
             timeline=False,
         )
-        if whole.config.algorithm.get("sealed"):  # With fewer rows, 'auto' might choose another method.
-            config = replace(config, algorithm=whole.config.algorithm)
+        if full_plan.config.algorithm.get("sealed"):  # With fewer rows, 'auto' might choose another method.
+            config = replace(config, algorithm=full_plan.config.algorithm)
         plan = self._plan(lambda collective: plan_for_runner(config, 0, collective))
         outcome = Runner(plan, self.backend, progress=False).run(judge=False)
         if outcome.stopped:
             raise TransportError("a further run of the fit has lost a rank. The fitted models are complete.")
-        ended = zip(self.backend.nodes, outcome.states, strict=True)
-        predictions = {node.view.rank: predict_test_rows(node, state) for node, state in ended}
+        nodes_and_states = zip(self.backend.nodes, outcome.states, strict=True)
+        predictions = {node.view.rank: predict_test_rows(node, state) for node, state in nodes_and_states}
         datasets = {rank: plan.dataset(rank) for rank in predictions}
-        pooled: Mapping[int, Mat] = {}
+        pooled_predictions: Mapping[int, Mat] = {}
         if not plan.apart:
-            pooled = predict_pooled(
+            pooled_predictions = predict_pooled(
                 plan, {rank: datasets.get(rank) or plan.dataset(rank) for rank in range(config.ranks)}
             )
-        alone = predict_alone(plan, datasets)
+        alone_predictions = predict_alone(plan, datasets)
         held_out = dict[int, HeldOut]()
         for rank, data in datasets.items():
             if len(data.test_y):
                 weights = list_test_weights(data)
                 held_out[rank] = HeldOut(
-                    true_targets(data), weights, predictions[rank], alone.get(rank), pooled.get(rank)
+                    true_targets(data),
+                    weights,
+                    predictions[rank],
+                    alone_predictions.get(rank),
+                    pooled_predictions.get(rank),
                 )
         return held_out
 
@@ -218,7 +238,7 @@ def read_run_settings(request: Request) -> dict[str, Any]:
 
 
 def _ask_for_subsets(method: Spec, folds: int) -> Spec:
-    """Return the method with the settings by which the mixed model fits the folds and the complete rows."""
+    """Return the method's spec with the settings that make the mixed model fit the folds and the complete rows."""
     changes: Spec = {"validation_folds": folds}
     if method["name"] == "mixed-model":
         changes["complete_rows"] = True
@@ -230,7 +250,7 @@ def _ask_for_subsets(method: Spec, folds: int) -> Spec:
 
 
 def _describe_large_weights(plan: Plan) -> list[str]:
-    """Return a note if weights may be those of a survey, and the loss has no residual variance that absorbs them."""
+    """Return a note if the row weights may be sampling weights, and the loss has no variance that absorbs them."""
     pool = plan.pool
     if pool.weights is None or not pool.schema or pool.schema.has_totals or not (pool.classes or has_counts(plan)):
         return []
@@ -243,7 +263,7 @@ def _describe_large_weights(plan: Plan) -> list[str]:
 
 
 def _warn_of_row_numbers(pool: Pool) -> list[str]:
-    """Return a warning for each feature that counts the rows of several tasks, as R and pandas write one."""
+    """Return a warning for each feature that only numbers the rows across tasks, like the index of R or pandas."""
     if is_sparse(pool.x) or len(np.unique(pool.task)) < 2:
         return []
     columns = np.flatnonzero((np.diff(pool.x[:_FIRST_ROWS], axis=0) == 1).all(axis=0) & np.isin(pool.x[0], (0, 1)))
@@ -255,7 +275,10 @@ def _warn_of_row_numbers(pool: Pool) -> list[str]:
 
 
 def _warn_of_names(pool: Pool) -> list[str]:
-    """Return a warning for each column of text in which most rows of several tasks have a category of their own."""
+    """Return a warning for each text column that seems to hold names, because most rows have a category of their own.
+
+    Only tables with several tasks are checked.
+    """
     if not pool.schema or len(np.unique(pool.task)) < 2 or pool.min_count > 1:
         return []
     return [

@@ -1,4 +1,4 @@
-"""Gives every process of ``dmtl.fit`` the cross-validated errors and the verdict of the whole job."""
+"""Sharing the cross-validated errors and the events of an attack among all processes of ``dmtl.fit``."""
 
 from __future__ import annotations
 
@@ -18,27 +18,34 @@ __all__ = ["gather_results", "shares_errors"]
 
 
 def shares_errors(plan: Plan) -> bool:
-    """Return whether all processes can read all rows. Otherwise the errors of a task stay at its site."""
+    """Return whether the processes may share their tasks' errors, which they may if all of them can read all rows.
+
+    Otherwise the errors of a task stay at its site.
+    """
     return bool(plan.own and (plan.own.has_whole_table or not plan.apart))
 
 
-def gather_results(fitted: Fitted, trust: TrustLog, backend: Backend) -> tuple[FitRecord, dict[int, list[Event]]]:
-    """Return the record of the fit and the events for its verdict, with those of the other processes."""
+def gather_results(fitted: Fitted, trust_log: TrustLog, backend: Backend) -> tuple[FitRecord, dict[int, list[Event]]]:
+    """Return the record of the fit and each rank's events for judging an attack, merged over all processes."""
     plan = fitted.plan
     outcome = fitted.outcome
-    events = list_events(plan, trust.rounds, outcome.influences, outcome.warnings) if plan.byzantine else {}
+    events = list_events(plan, trust_log.rounds, outcome.influences, outcome.warnings) if plan.byzantine else {}
     if not backend.shares_results:
         return fitted.record, events
     tasks = dict(fitted.record.tasks)
-    shared = [rank for rank in plan.held if plan.label(rank) in tasks and rank not in plan.byzantine]
-    errors = {rank: replace(tasks[plan.label(rank)], calibration=()) for rank in shared if shares_errors(plan)}
+    shared_ranks = [rank for rank in plan.held if plan.label(rank) in tasks and rank not in plan.byzantine]
+    errors = {rank: replace(tasks[plan.label(rank)], calibration=()) for rank in shared_ranks if shares_errors(plan)}
     own_events = {rank: events[rank] for rank in plan.held if events}
     decoder = msgspec.msgpack.Decoder(tuple[dict[int, TaskRecord], dict[int, list[Event]]])
-    process_of = dict(enumerate(plan.process.tolist()))
+    process_by_rank = dict(enumerate(plan.process.tolist()))
     for process, content in backend.share_results(msgspec.msgpack.encode((errors, own_events))).items():
-        with suppress(msgspec.DecodeError):  # The summary counts the tasks that it has errors of.
-            their_errors, their_events = decoder.decode(content)
-            tasks |= {plan.label(rank): one for rank, one in their_errors.items() if process_of.get(rank) == process}
-            events |= {rank: one for rank, one in their_events.items() if process_of.get(rank) == process}
-    ordered = {label: tasks[label] for label in map(plan.label, process_of) if label in tasks}
-    return replace(fitted.record, tasks=ordered), events
+        with suppress(msgspec.DecodeError):  # The summary states how many tasks' errors it includes.
+            received_errors, received_events = decoder.decode(content)
+            tasks |= {
+                plan.label(rank): entry
+                for rank, entry in received_errors.items()
+                if process_by_rank.get(rank) == process
+            }
+            events |= {rank: entry for rank, entry in received_events.items() if process_by_rank.get(rank) == process}
+    ordered_tasks = {label: tasks[label] for label in map(plan.label, process_by_rank) if label in tasks}
+    return replace(fitted.record, tasks=ordered_tasks), events

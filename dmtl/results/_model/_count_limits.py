@@ -1,4 +1,4 @@
-"""The limits on predicted counts in stored models; ``tasks._count_limit`` defines them."""
+"""The upper limits on the predicted counts of stored models. ``tasks._count_limit`` defines these limits."""
 
 from __future__ import annotations
 
@@ -16,11 +16,14 @@ from dmtl.tasks._poisson import PoissonTask
 __all__ = ["describe_limited_rows", "record_count_limits", "share_count_limits"]
 
 _WILD_RISE = np.log(5)
-"""The base of a limit is at least twice the largest training count, so this far above it lies the tenfold."""
+"""The rise of a log rate above the base of its limit that means over ten times the largest training count.
+
+The base itself is the logarithm of at least twice that count.
+"""
 
 
 def record_count_limits(model: Model, task: Task) -> Model:
-    """Return a model of counts with the limits that its task applies to test rows, and any other as it is."""
+    """Return a count model with the limits that its task applies to test rows. Other models are returned unchanged."""
     if not (isinstance(task, PoissonTask) and task.is_limited):
         return model
     limits = [find_limit(task.parts.train, parameters, task.settings.bias).pack() for parameters in model.models]
@@ -28,16 +31,21 @@ def record_count_limits(model: Model, task: Task) -> Model:
 
 
 def share_count_limits(model: Model, models: Iterable[Model]) -> Model:
-    """Return the model for a task without rows, with the highest base of the honest ``models`` and their median trend.
+    """Return ``model`` with pooled count limits, so that it can predict for a task without training rows.
 
-    It has no limit unless the folder holds most tasks, since a few small sites say nothing about the size of a new one.
+    The pooled limit has the highest base and the median trend of the honest ``models``. No limit is set unless most
+    tasks of the run contribute one, since a few small sites say nothing about the size of a new site.
     """
-    limits = [one.count_limits for one in models if one.count_limits is not None and not one.facts.byzantine]
+    limits = [
+        task_model.count_limits
+        for task_model in models
+        if task_model.count_limits is not None and not task_model.facts.byzantine
+    ]
     if 2 * len(limits) <= model.facts.ranks:
         return model._replace(count_limits=None)
-    shared = np.median(limits, axis=0)
-    shared[:, 0] = np.max(limits, axis=0)[:, 0]
-    return model._replace(count_limits=shared)
+    pooled_limits = np.median(limits, axis=0)
+    pooled_limits[:, 0] = np.max(limits, axis=0)[:, 0]
+    return model._replace(count_limits=pooled_limits)
 
 
 def describe_limited_rows(
@@ -46,24 +54,27 @@ def describe_limited_rows(
     tasks: Mapping[str, NDArray[np.int64]],
     describe_row: Callable[[int], str],
 ) -> list[str]:
-    """Return notes on the ``rows`` (m, p) whose predicted counts are limited, or follow a trend very far."""
+    """Return notes on the ``rows`` (m, p) whose predicted counts were limited, or are extrapolated very far.
+
+    ``tasks`` maps each task to the indices of its rows, and ``find_model`` returns the model of a task.
+    """
     excess = np.zeros(rows.shape[0])
     rises = np.zeros(rows.shape[0])
-    for task, own in tasks.items():
+    for task, row_indices in tasks.items():
         model = find_model(task)
         if model.count_limits is None:
             continue
-        inputs = model_inputs(model, rows[own], describe_row)
+        inputs = model_inputs(model, rows[row_indices], describe_row)
         width = inputs.shape[1]
         for parameters, limit in zip(model.models, map(CountLimit.unpack, model.count_limits), strict=True):
             scores = inputs @ parameters[:width] + parameters[width:].sum()
-            excess[own] = np.fmax(excess[own], scores - limit.evaluate(inputs))
-            rises[own] = np.fmax(rises[own], scores - limit.base)
+            excess[row_indices] = np.fmax(excess[row_indices], scores - limit.evaluate(inputs))
+            rises[row_indices] = np.fmax(rises[row_indices], scores - limit.base)
     rises[excess > 0] = 0.0
     notes = []
-    if wild_count := np.count_nonzero(rises > _WILD_RISE):
+    if extreme_count := np.count_nonzero(rises > _WILD_RISE):
         notes.append(
-            f"the predicted counts of {wild_count:,} of {len(rises):,} rows are extrapolated to over ten times the "
+            f"the predicted counts of {extreme_count:,} of {len(rises):,} rows are extrapolated to over ten times the "
             f"largest training count of their task, most of all in {describe_row(int(rises.argmax()))}. The training "
             "rows cannot tell whether the growth goes on so far. Check the features of these rows"
         )

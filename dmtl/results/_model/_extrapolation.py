@@ -1,4 +1,4 @@
-"""The warning about new rows that lie far from those on which their task's model was trained."""
+"""The warning about new rows that lie far from the training rows of their task's model."""
 
 from __future__ import annotations
 
@@ -16,17 +16,23 @@ from dmtl.experiment.saved_models import Model
 __all__ = ["describe_extrapolation", "record_training_moments", "use_scale_of_run"]
 
 FAR = 8
-"""Standard deviations of a column, in the task or on the scale of the run if that is wider."""
+"""The number of standard deviations beyond which a value is far from the mean of its column.
+
+The standard deviation is that within the task, or that of the whole run if it is larger.
+"""
 _LEAST_INDICATOR_DEVIATION = 0.01
-"""That of a single 1 among 10,000 rows. A column that varied less in training was nearly constant."""
+"""The standard deviation of a single 1 among 10,000 rows. A training column that varied less was nearly constant."""
 
 
 def record_training_moments(model: Model, task: Task) -> Model:
-    """Return a linear model of unmapped features with the moments of its task's rows, and any other as it is."""
+    """Return the model with the mean and standard deviation of each column in the training rows of its ``task``.
+
+    Only linear models of dense, unmapped features record these moments. Other models are returned unchanged.
+    """
     rows = task._observations(keeps_sparse=True) if isinstance(task, Likelihood) and not model.facts.mapping else None
     if rows is None or not len(rows.y) or rows.x.shape[1] - bool(task.intercepts) != model.facts.columns:
         return model
-    if is_sparse(rows.x):  # Nearly every new row has a value in a column that is empty here.
+    if is_sparse(rows.x):  # Nearly every new row has a value in a column that is empty in training.
         return model
     means, variances = (values[: model.facts.columns] for values in moments(rows.x))
     # Exact moments would disclose the values of a tiny task, so both are rounded to whole units of the run's scale.
@@ -36,7 +42,7 @@ def record_training_moments(model: Model, task: Task) -> Model:
 
 
 def use_scale_of_run(model: Model) -> Model:
-    """Return the model for a task without rows, whose new rows are compared with those of the whole run."""
+    """Return the model with the training moments of the whole run, for use by a task without training rows."""
     if model.training_moments is None:
         return model
     return model._replace(training_moments=np.array([model.mean, model.deviation]))
@@ -48,38 +54,43 @@ def describe_extrapolation(
     tasks: Mapping[str, NDArray[np.int64]],
     describe_row: Callable[[int], str] = lambda row: f"row {row + 1}",
 ) -> list[str]:
-    """Return notes on the ``rows`` (m, p) whose features or predicted counts lie far from those of their ``tasks``."""
-    from dmtl.results._model._count_limits import describe_limited_rows  # A rank that trains need not load it.
+    """Return notes on the ``rows`` (m, p) whose features or predicted counts lie far from those seen in training.
 
-    limited = describe_limited_rows(find_model, rows, tasks, describe_row)
-    count = 0
+    ``tasks`` maps each task to the indices of its rows, and ``find_model`` returns the model of a task.
+    """
+    from dmtl.results._model._count_limits import describe_limited_rows  # Training need not load this module.
+
+    limit_notes = describe_limited_rows(find_model, rows, tasks, describe_row)
+    far_row_count = 0
     largest_distance = 0.0
-    farthest = ""
-    for task, own in tasks.items():
+    farthest_description = ""
+    for task, row_indices in tasks.items():
         model = find_model(task)
         if model.training_moments is None:
             continue
         means, deviations = model.training_moments
-        indices, columns, values = _find_far_cells(rows[own], means - FAR * deviations, means + FAR * deviations)
+        indices, columns, values = _find_far_cells(
+            rows[row_indices], means - FAR * deviations, means + FAR * deviations
+        )
         distances = np.abs(values - means[columns]) / deviations[columns]
-        count += len(np.unique(indices))
+        far_row_count += len(np.unique(indices))
         if distances.max(initial=0.0) > largest_distance:
             cell = distances.argmax()
             largest_distance = distances[cell]
             column = columns[cell]
             name = repr(model.facts.features[column]) if model.facts.features else f"feature {column}"
-            is_new = task not in ("", model.facts.label) and model.facts.ranks > 1
-            reference = "the tasks of the run" if is_new else f"task {model.facts.label!r}"
-            farthest = (
-                f"In {describe_row(int(own[indices[cell]]))}, {name} is {values[cell]:.6g}, which is over {FAR} "
-                f"standard deviations from its mean in {reference}"
+            is_new_task = task not in ("", model.facts.label) and model.facts.ranks > 1
+            reference = "the tasks of the run" if is_new_task else f"task {model.facts.label!r}"
+            farthest_description = (
+                f"In {describe_row(int(row_indices[indices[cell]]))}, {name} is {values[cell]:.6g}, "
+                f"which is over {FAR} standard deviations from its mean in {reference}"
             )
-    if not count:
-        return limited
+    if not far_row_count:
+        return limit_notes
     return [
-        f"the model extrapolates far for {count:,} of {rows.shape[0]:,} rows, and may be far off there. {farthest}. "
-        f"Check such values, or fit the logarithm of a skewed column",
-        *limited,
+        f"the model extrapolates far for {far_row_count:,} of {rows.shape[0]:,} rows, and may be far off there. "
+        f"{farthest_description}. Check such values, or fit the logarithm of a skewed column",
+        *limit_notes,
     ]
 
 

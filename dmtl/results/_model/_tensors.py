@@ -1,6 +1,7 @@
-"""The content of a safetensors file, for thousands of small models with the same arrays.
+"""A fast writer of safetensors files, for thousands of small models whose arrays have the same shapes.
 
-The library takes about 15 microseconds to describe an array, so it lays out each set of shapes only once.
+The library takes about 15 microseconds to describe an array in the header, so the header entries are cached for each
+set of shapes.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from numpy.typing import NDArray
 __all__ = ["pack_tensors"]
 
 _SMALL = 2**16
-"""The bytes of all arrays up to which describing them takes longer than copying them."""
+"""The total size of the arrays, in bytes, up to which writing their header takes longer than copying them."""
 
 
 def pack_tensors(arrays: Mapping[str, NDArray[Any]], metadata: dict[str, str]) -> bytes:
-    """Return the file of one or more arrays."""
+    """Return the content of a safetensors file with one or more arrays."""
     arrays = {name: np.ascontiguousarray(array) for name, array in arrays.items()}
     layout = tuple((name, array.dtype.str, array.shape) for name, array in arrays.items())
     if sum(array.nbytes for array in arrays.values()) > _SMALL or any(">" in dtype for _, dtype, _ in layout):
@@ -35,7 +36,7 @@ def pack_tensors(arrays: Mapping[str, NDArray[Any]], metadata: dict[str, str]) -
 
 @lru_cache
 def _describe_layout(layout: tuple[tuple[str, str, tuple[int, ...]], ...]) -> dict[str, Any]:
-    """Return the entries of the header, in the order of their arrays."""
+    """Return the header entries for arrays of these names, dtypes and shapes, in the order of their data offsets."""
     from safetensors.numpy import save
 
     file = save({name: np.zeros(shape, dtype) for name, dtype, shape in layout})

@@ -1,4 +1,4 @@
-"""A stored neural network as a PyTorch module, and that module as ONNX. Importing this file loads PyTorch."""
+"""Conversion of a stored neural network to a PyTorch module, and to ONNX. Importing this file loads PyTorch."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ _Module: Any = torch.nn.Module
 
 
 class TrainedModule(_Module):  # type: ignore[misc]
-    """The scaling of the inputs, the trained networks, and the conversion of their scores; see ``Trained.module``."""
+    """A module that scales its inputs, applies the trained neural networks, and turns their scores into predictions.
+
+    ``Trained.module`` returns it.
+    """
 
     def __init__(self, model: Model, networks: Sequence[Any]) -> None:
         super().__init__()
@@ -52,7 +55,7 @@ class TrainedModule(_Module):  # type: ignore[misc]
         return total if self.classes else self.level + self.unit * total
 
     def standardise(self, x: Tensor) -> Tensor:
-        """Return rows or images in the units of the data as the rows (m, p) that the networks take."""
+        """Convert rows or images in the units of the data to the standardised rows (m, p) of the neural networks."""
         rows = x.to(self.mean.dtype)
         if self.image_format:
             rows = rows.movedim(*self.image_format.choose_move(tuple(x.shape))) / self._choose_divisor(x)
@@ -64,9 +67,10 @@ class TrainedModule(_Module):  # type: ignore[misc]
         return ((rows - self.mean) / self.deviation).to(next(self.parameters()).dtype)
 
     def _choose_divisor(self, x: Tensor) -> float:
+        """Return the number by which pixels are divided to match their scale in training, or 1 for other features."""
         if not self.image_format:
             return 1
-        # An exported program cannot depend on the values of the pixels, so their type alone decides there.
+        # An exported program cannot depend on the values of the pixels, so the divisor follows from their dtype.
         if getattr(torch.compiler, "is_exporting", torch.compiler.is_compiling)():
             return 1 if x.is_floating_point() else self.image_format.divisor
         pixels = x.detach().cpu()
@@ -78,7 +82,7 @@ class TrainedModule(_Module):  # type: ignore[misc]
 
 
 def build_module(model: Model) -> TrainedModule:
-    """Return a model of the loss ``cnn`` or ``torch`` on the processor, in evaluation mode."""
+    """Return the PyTorch module of a model with the loss ``cnn`` or ``torch``, on the CPU and in evaluation mode."""
     if mapping := model.facts.mapping:
         raise ConfigError(
             f"the run has the features {mapping['name']!r}, which a PyTorch module cannot compute. Use predict, or "
@@ -92,6 +96,7 @@ def build_module(model: Model) -> TrainedModule:
 
 
 def _build_network(model: Model, parameters: Vec, statistics: Vec) -> Any:
+    """Return the bare neural network of a model, loaded with these ``parameters`` and BatchNorm ``statistics``."""
     x = np.zeros((2, model.facts.columns))  # BatchNorm needs two rows.
     y = np.zeros(2)
     settings = replace(make_component(model, "task"), device="cpu")
@@ -104,40 +109,41 @@ def _build_network(model: Model, parameters: Vec, statistics: Vec) -> Any:
             f"stored {len(parameters):,} and {len(statistics):,}. Restore the code with which it was trained."
         )
     momenta = [norm.momentum for norm in network.norms]
-    task.with_statistics(statistics).predictions(parameters)  # This loads both into the module.
+    task.with_statistics(statistics).predictions(parameters)  # This call loads both into the PyTorch module.
     for norm, momentum in zip(network.norms, momenta, strict=True):
         norm.momentum = momentum
     for parameter in network.module.parameters():
-        parameter.data = parameter.data.clone()  # They were views of one tensor, which safetensors would not save.
+        parameter.data = parameter.data.clone()  # The parameters were views of one tensor, which safetensors refuses.
     return network.module
 
 
-def convert_to_onnx(model: Model, output: str, operators: int) -> bytes:
-    """Return an ONNX model with the input ``x`` (m, p), the named output, and that version of the operators.
+def convert_to_onnx(model: Model, output_name: str, opset_version: int) -> bytes:
+    """Return a serialised ONNX model with the input ``x`` (m, p), the given output name and the given opset version.
 
-    The module is traced, which records one path through its code. So the trace is tried on a larger, different batch.
+    The module is traced, which records only one path through its code. The trace is therefore checked against the
+    module on a different, larger batch.
     """
     module = build_module(model)
     module.image_format = None
     noise = np.random.default_rng(0).standard_normal((7, model.facts.columns))
-    example, others = torch.tensor(model.mean + model.deviation * noise).split([2, 5])
+    example, check_batch = torch.tensor(model.mean + model.deviation * noise).split([2, 5])
     content = io.BytesIO()
-    # The other exporter would need the package onnxscript.
+    # The dynamo exporter would need the package onnxscript.
     options = {"dynamo": False} if "dynamo" in inspect.signature(torch.onnx.export).parameters else {}
     try:
         with warnings.catch_warnings():
             for category in (DeprecationWarning, FutureWarning):
                 warnings.simplefilter("ignore", category)
             trace = torch.jit.trace(module, example, check_trace=False)
-            torch.testing.assert_close(trace(others), module(others), rtol=1e-4, atol=1e-5)
+            torch.testing.assert_close(trace(check_batch), module(check_batch), rtol=1e-4, atol=1e-5)
             torch.onnx.export(
                 module,
                 (example,),
                 content,
                 input_names=["x"],
-                output_names=[output],
-                dynamic_axes={"x": {0: "rows"}, output: {0: "rows"}},
-                opset_version=operators,
+                output_names=[output_name],
+                dynamic_axes={"x": {0: "rows"}, output_name: {0: "rows"}},
+                opset_version=opset_version,
                 **options,
             )
     except Exception as error:  # The user's code may raise anything.

@@ -1,7 +1,8 @@
-"""The warning about a model of counts that predicts its own training rows wildly.
+"""The warning about a count model that predicts far too large counts for its own training rows.
 
-The usual cause is a size, such as a number of pupils, that enters as it is. Counts grow in proportion to it, and the
-model lets them grow exponentially. The text has no figures, so that all processes of a job write the same one.
+The usual cause is a size, such as a number of pupils, that is used as a feature without a logarithm. Counts grow in
+proportion to the size, but the model lets them grow exponentially. The warning contains no figures from the data, so
+that all processes of a job write the same text.
 """
 
 from __future__ import annotations
@@ -19,11 +20,14 @@ __all__ = ["WILD_COUNTS", "describe_wild_counts"]
 
 _FACTOR = 4
 WILD_COUNTS = f"The effects imply over {_FACTOR} times a task's largest count for some of that task's own training rows"
-"""How each such note begins."""
+"""The first words of each note on excessive counts, by which callers recognise such a note."""
 
 
 def describe_wild_counts(model: Model, task: Task) -> list[str]:
-    """Return a note that names the column, if a single one makes the prediction for a row of the ``task`` wild."""
+    """Return a note if a single column makes the predicted count of a training row of ``task`` far too large.
+
+    The note names that column. Without such a column, the list is empty.
+    """
     facts = model.facts
     is_linear = facts.task.get("name") in COUNT_LOSSES and not facts.mapping and len(model.models) == 1
     if not (is_linear and isinstance(task, Likelihood)) or facts.byzantine or not facts.features:

@@ -1,4 +1,4 @@
-"""New tasks get models of their own from a finished run and their rows, without a network."""
+"""Fitting models for new tasks from their rows and the population of a finished run, without communication."""
 
 from __future__ import annotations
 
@@ -37,20 +37,21 @@ from dmtl.results.folder import replacing, writing
 __all__ = ["adapt_to_rows", "write_adapted"]
 
 _MAX_DOF = 1e3
-"""Degrees of freedom with which a new task is as sure of the common residual variance as it can be."""
+"""The upper limit on the degrees of freedom of a new task's prior on the residual variance."""
 
 
 def adapt_to_rows(
     models: Mapping[str, Model], data: Any, task: str = "", column: str | None = None
 ) -> tuple[dict[str, Model], list[str]]:
-    """Return a model for each task in ``data``, and notes; see ``Trained.adapt``.
+    """Return a model for each new task in ``data``, and notes on the data; see ``Trained.adapt``.
 
-    ``column`` names the tasks, in place of the column that did so in the run.
+    ``task`` is the name of the single task of all rows. Otherwise ``column`` names the task of each row, and defaults
+    to the run's column of tasks.
     """
-    informed = best_informed(models)
-    if informed is None:
+    model_and_population = best_informed(models)
+    if model_and_population is None:
         raise ConfigError("this run has no population from which a new task could learn. Train with 'dmtl fit'.")
-    model, population = informed
+    model, population = model_and_population
     facts = model.facts
     pool = _read_rows(facts, data, "none" if task else column or facts.by)
     names = (task,) if task else pool.labels
@@ -58,31 +59,37 @@ def adapt_to_rows(
         if not isinstance(data, str | os.PathLike):
             raise ConfigError(f"the rows have no column {facts.by!r} that names their task. Add it, or give the task.")
         names = (stem(Path(file_spec(os.fspath(data))["path"])),)
-    if known := next((name for name in names if name in population.names or name in models), ""):
+    if existing_task := next((name for name in names if name in population.names or name in models), ""):
         raise ConfigError(
-            f"task {known!r} was in the run, so its rows would count twice. Give new tasks only, or fit all again."
+            f"task {existing_task!r} was in the run, so its rows would count twice. "
+            "Give new tasks only, or fit all again."
         )
     prior = population_model(model, population)
     inputs = model_inputs(prior, pool.x, lambda row: f"row {row + 1}")
     pool = replace(pool, x=inputs, y=(pool.y - facts.level) / facts.unit, classes=facts.classes)
-    peers = np.array([one.models[0] for one in models.values() if not one.facts.byzantine])
-    adapted = dict[str, Model]()
-    for number, name in enumerate(names):
-        rows = np.flatnonzero((pool.task == number) | (len(names) == 1))
-        adapted[name] = _adapt(prior, population, peers, name, divided(pool, rows, np.zeros(len(rows), np.int64)))
-    # The other notes say how the columns are read, which the run has decided.
-    return adapted, [note for note in pool.notes if note not in pool.column_notes]
+    peer_models = np.array([peer.models[0] for peer in models.values() if not peer.facts.byzantine])
+    new_models = dict[str, Model]()
+    for task_index, name in enumerate(names):
+        rows = np.flatnonzero((pool.task == task_index) | (len(names) == 1))
+        new_models[name] = _adapt(
+            prior, population, peer_models, name, divided(pool, rows, np.zeros(len(rows), np.int64))
+        )
+    # The notes on how the columns are read are left out, because the run has decided that already.
+    return new_models, [note for note in pool.notes if note not in pool.column_notes]
 
 
-def _adapt(prior: Model, population: Population, peers: Mat, name: str, data: Dataset) -> Model:
-    """Return the model of a new task, which it fits to its rows as a rank of the run would.
+def _adapt(prior: Model, population: Population, peer_models: Mat, name: str, data: Dataset) -> Model:
+    """Return the model of a new task, fitted to its ``data`` as a rank of the run would fit it.
 
-    The summaries are not stored. So the models (n, d) of its ``peers``, which the run has bounded, attest its slopes.
+    ``prior`` is the population model. The sufficient statistics of the run's tasks are not stored, so the plausible
+    size of each slope comes from ``peer_models`` (n, d), their models, whose slopes the run has bounded.
     """
     task = make_component(prior, "task").build(data)
     rows = task._observations()
-    features = rows.x.shape[1]
-    design = Design(rows.family, features, task.dim // features - (rows.family == "categorical"), bool(task.intercepts))
+    feature_count = rows.x.shape[1]
+    design = Design(
+        rows.family, feature_count, task.dim // feature_count - (rows.family == "categorical"), bool(task.intercepts)
+    )
     design = design._replace(dispersion="estimated" if population.dispersion or rows.dispersion else "none")
     design = design._replace(trust_majority=population.caution == Caution.NONE)
     expansion = to_classes(design)
@@ -95,17 +102,18 @@ def _adapt(prior: Model, population: Population, peers: Mat, name: str, data: Da
         noise=population.noise,
         noise_freedom=noise_dof,
         dispersion=population.dispersion,
-        attested_sizes=np.median(np.abs(peers @ expansion), axis=0),  # Their slopes are bounded already.
+        attested_sizes=np.median(np.abs(peer_models @ expansion), axis=0),  # The run has bounded these slopes.
     )
     (posterior,) = fit_own_tasks(make_own_tasks([task], design), [population_prior], arrived_share=1.0)
     noise = posterior.noise * (1 + population.dispersion)
-    own = OwnPosterior(expansion @ posterior.covariance @ expansion.T, noise, noise_dof + len(rows.y) - 1)
+    own_posterior = OwnPosterior(expansion @ posterior.covariance @ expansion.T, noise, noise_dof + len(rows.y) - 1)
     facts = msgspec.structs.replace(prior.facts, label=name)
-    model = prior._replace(facts=facts, models=(expansion @ posterior.model)[None], own=own)
+    model = prior._replace(facts=facts, models=(expansion @ posterior.model)[None], own=own_posterior)
     return record_training_moments(record_count_limits(model, task), task)
 
 
 def _read_rows(facts: Facts, data: Any, task_column: str) -> Pool:
+    """Read the rows of new tasks from a file or a frame, with the schema of the run's table."""
     schema = facts.schema
     if schema is None or len(schema.targets) != 1:
         raise ConfigError("a new task needs a run on a table with one target, by whose columns its rows are read.")
@@ -132,19 +140,19 @@ def _read_rows(facts: Facts, data: Any, task_column: str) -> Pool:
 def write_adapted(folder: Path, models: Mapping[str, Model], overwrite: bool) -> None:
     """Write a file for each model; raise ResultsError if the folder holds anything else, or cannot be written."""
     with writing(folder):
-        earlier = [*folder.iterdir()] if folder.is_dir() else []
-        if any(not path.match("rank-*.safetensors") for path in earlier):
+        existing_paths = [*folder.iterdir()] if folder.is_dir() else []
+        if any(not path.match("rank-*.safetensors") for path in existing_paths):
             raise ResultsError(
                 f"{folder} holds a run or other files, which new tasks never replace. Give another --out."
             )
-        if earlier and not overwrite:
+        if existing_paths and not overwrite:
             raise ResultsError(f"{folder} has results already. Give --overwrite, or another --out.")
         make_folder(folder)
-        for number, model in enumerate(models.values()):
+        for rank, model in enumerate(models.values()):
             model = model._replace(facts=msgspec.structs.replace(model.facts, layers=()))
-            with replacing(folder / f"rank-{number:04d}.safetensors") as file:
+            with replacing(folder / f"rank-{rank:04d}.safetensors") as file:
                 file.write(
-                    pack_arrays(model._replace(population=None, complete_population=None) if number else model, {})
+                    pack_arrays(model._replace(population=None, complete_population=None) if rank else model, {})
                 )
-        for path in {*earlier} - {folder / f"rank-{number:04d}.safetensors" for number in range(len(models))}:
+        for path in {*existing_paths} - {folder / f"rank-{rank:04d}.safetensors" for rank in range(len(models))}:
             path.unlink()

@@ -1,4 +1,4 @@
-"""How well predicted probabilities fit the true classes: log loss, AUC and calibration."""
+"""Measures of how well predicted probabilities fit the true classes: log loss, AUC and calibration."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["BINS", "PROBABILISTIC_LOSSES", "Calibration", "ClassScores", "pool_c
 PROBABILISTIC_LOSSES = ("logistic", "softmax", "mlp")
 """The losses that predict probabilities if the targets are classes."""
 BINS = 10
-"""Intervals of equal width into which predicted probabilities are sorted."""
+"""The number of intervals of equal width into which predicted probabilities are sorted."""
 
 _Amount = Annotated[float, msgspec.Meta(ge=0, le=1e100)]
 _Bins = Annotated[tuple[_Amount, ...], msgspec.Meta(min_length=BINS, max_length=BINS)]
@@ -30,13 +30,13 @@ class Calibration(msgspec.Struct, frozen=True):
 
     rows: _Bins
     predicted: _Bins
-    """The sum of the probabilities."""
+    """The sum of the predicted probabilities in each bin."""
     observed: _Bins
-    """The number of rows that are of that class."""
+    """The number of rows in each bin that belong to the class whose probability was predicted."""
 
     @property
     def error(self) -> float:
-        """The expected calibration error: the mean distance of predicted and observed shares, by rows."""
+        """The expected calibration error, which is the mean distance of predicted and observed shares over rows."""
         return float(np.abs(np.subtract(self.predicted, self.observed)).sum() / (sum(self.rows) or 1.0))
 
     @property
@@ -47,12 +47,15 @@ class Calibration(msgspec.Struct, frozen=True):
 
 
 class ClassScores(msgspec.Struct, frozen=True):
-    """The scores of some rows that were not trained on."""
+    """The log loss, AUC and calibration on a set of held-out rows."""
 
     rows: int
     log_loss: float
     auc: Annotated[float, msgspec.Meta(ge=0, le=1)] | None
-    """The area under the ROC curve, of many classes the mean of each against the rest; None if the rows have one."""
+    """The area under the ROC curve, or None if all rows have the same class.
+
+    With more than two classes it is the mean of the one-versus-rest areas.
+    """
     calibration: Calibration
 
 
@@ -62,19 +65,19 @@ def score_classes(probabilities: Mat, labels: NDArray[Any], weights: Vec | None 
     labels = np.asarray(labels, np.int64)
     weights = np.ones(len(labels)) if weights is None else np.asarray(weights, np.float64)
     rows = np.arange(len(labels))
-    binary = probabilities.shape[1] == 2
+    is_binary = probabilities.shape[1] == 2
     likelihoods = np.maximum(probabilities[rows, labels], np.finfo(np.float64).tiny)
 
-    present = np.unique(labels[weights > 0]).tolist()
-    compared = [1] if binary else present
-    if len(present) < 2:  # No class can be told from another.
-        compared = []
-    areas = [_area_under_curve(probabilities[:, label], labels == label, weights) for label in compared]
+    present_classes = np.unique(labels[weights > 0]).tolist()
+    positive_classes = [1] if is_binary else present_classes
+    if len(present_classes) < 2:  # The AUC needs rows of two classes.
+        positive_classes = []
+    areas = [_area_under_curve(probabilities[:, label], labels == label, weights) for label in positive_classes]
 
-    chosen = np.ones_like(labels) if binary else probabilities.argmax(axis=1)
-    confidence = probabilities[rows, chosen]
+    calibrated_classes = np.ones_like(labels) if is_binary else probabilities.argmax(axis=1)
+    confidence = probabilities[rows, calibrated_classes]
     bins = np.minimum(confidence * BINS, BINS - 1).astype(np.int64)
-    sums = [np.bincount(bins, weights * values, BINS) for values in (1.0, confidence, labels == chosen)]
+    sums = [np.bincount(bins, weights * values, BINS) for values in (1.0, confidence, labels == calibrated_classes)]
     return ClassScores(
         rows=len(labels),
         log_loss=float(-np.log(likelihoods) @ weights / weights.sum()),
@@ -83,15 +86,15 @@ def score_classes(probabilities: Mat, labels: NDArray[Any], weights: Vec | None 
     )
 
 
-def pool_calibration(parts: Sequence[Calibration]) -> Calibration:
-    """Return the calibration of the rows of all ``parts``, of which there is at least one."""
-    sums = np.sum([msgspec.structs.astuple(part) for part in parts], axis=0)
+def pool_calibration(calibrations: Sequence[Calibration]) -> Calibration:
+    """Return the calibration of the rows of all ``calibrations`` together. At least one must be given."""
+    sums = np.sum([msgspec.structs.astuple(calibration) for calibration in calibrations], axis=0)
     return Calibration(*map(tuple, sums.tolist()))
 
 
-def _area_under_curve(scores: Vec, positive: NDArray[np.bool_], weights: Vec) -> float:
+def _area_under_curve(scores: Vec, is_positive: NDArray[np.bool_], weights: Vec) -> float:
     """Return the probability that a positive row has a higher score than a negative one; a tie counts as half."""
-    _, levels = np.unique(scores, return_inverse=True)
-    positives = np.bincount(levels, weights * positive)
-    negatives = np.bincount(levels, weights * ~positive)
+    _, score_ranks = np.unique(scores, return_inverse=True)
+    positives = np.bincount(score_ranks, weights * is_positive)
+    negatives = np.bincount(score_ranks, weights * ~is_positive)
     return float(positives @ (np.cumsum(negatives) - negatives / 2) / (positives.sum() * negatives.sum()))

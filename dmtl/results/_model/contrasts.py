@@ -1,4 +1,4 @@
-"""From the standardised parameters of a linear model to effects in the user's names and units.
+"""Conversion of the standardised parameters of a linear model to effects in the user's names and units.
 
 A model has an indicator for every level of a categorical column, and a softmax model a score for every class, so only
 differences between them are determined. Effects are therefore linear combinations of parameters: categories against
@@ -32,13 +32,13 @@ INTERCEPT = "intercept"
 
 
 class Contrasts(NamedTuple):
-    """Quantities ``matrix @ parameters + offsets``."""
+    """Named linear combinations of a model's parameters, whose values are ``matrix @ parameters + offsets``."""
 
     names: tuple[str, ...]
     matrix: Mat
-    """(k, d)"""
+    """The weights (k, d) of the d parameters in each of the k combinations."""
     offsets: Vec
-    """(k,)"""
+    """The constant (k,) that is added to each combination."""
 
 
 def layout(model: Model) -> tuple[bool, int]:
@@ -48,9 +48,9 @@ def layout(model: Model) -> tuple[bool, int]:
 
 
 def columns_of_features(facts: Facts) -> dict[str, list[int]]:
-    """Return the features of each column of the user's table: one, or one for each level.
+    """Return the feature indices of each column of the user's table. A categorical column has one for each level.
 
-    The features of a formula are coded already, so each stands for itself.
+    The features of a formula are encoded already, so each of them counts as a column.
     """
     if not (facts.schema and facts.schema.columns) or facts.schema.formula:
         return {name: [feature] for feature, name in enumerate(name_columns(facts))}
@@ -58,29 +58,36 @@ def columns_of_features(facts: Facts) -> dict[str, list[int]]:
 
 
 def effect_contrasts(model: Model) -> Contrasts:
-    """Return the intercept, at zero and at the first levels, and the effect of each column and further level."""
+    """Return the contrasts of the intercept, of each numeric column, and of each level of a category but the first.
+
+    The intercept is the score at which all numbers are zero and all categories have their first level.
+    """
     coding = describe_coding(model.facts.schema, model.mean, model.deviation)
     return _by_class(model, _name_effects(model.facts, coding), coding.list_effects(layout(model)[0]))
 
 
 def compute_effects(model: Model) -> tuple[tuple[str, ...], Vec]:
-    """Return the names and the values of these effects, without a matrix of all pairs of features."""
+    """Return the names and the values of a linear model's effects, as ``effect_contrasts`` defines them.
+
+    This avoids the contrast matrix, whose size is quadratic in the number of features.
+    """
     facts = model.facts
     coding = describe_coding(facts.schema, model.mean, model.deviation)
     weights = (model.shares @ model.models).reshape(-1, layout(model)[1])
     slopes = weights[: facts.columns] / model.deviation[:, None]
     first_levels = [levels[0] for levels in coding.levels]
     intercepts = weights[facts.columns :].sum(axis=0) + slopes[first_levels].sum(axis=0) - model.mean @ slopes
-    for first, *others in coding.levels:
-        slopes[others] -= slopes[first]
-    by_score = np.vstack((intercepts, np.delete(slopes, first_levels, axis=0)))
+    for first_level, *further_levels in coding.levels:
+        slopes[further_levels] -= slopes[first_level]
+    effects_by_score = np.vstack((intercepts, np.delete(slopes, first_levels, axis=0)))
     names = _name_effects(facts, coding)
     if weights.shape[1] > 1:
-        return _name_by_class(model, names), (by_score[:, 1:] - by_score[:, :1]).T.ravel()
-    return names, facts.unit * by_score[:, 0] + facts.level * (np.arange(len(names)) == 0)
+        return _name_by_class(model, names), (effects_by_score[:, 1:] - effects_by_score[:, :1]).T.ravel()
+    return names, facts.unit * effects_by_score[:, 0] + facts.level * (np.arange(len(names)) == 0)
 
 
 def _name_effects(facts: Facts, coding: Coding) -> tuple[str, ...]:
+    """Return the names of the effects: the intercept, and then all features but the first level of each category."""
     first_levels = {levels[0] for levels in coding.levels}
     names = [name for feature, name in enumerate(name_columns(facts)) if feature not in first_levels]
     intercept = f"({INTERCEPT})" if INTERCEPT in names else INTERCEPT
@@ -88,7 +95,10 @@ def _name_effects(facts: Facts, coding: Coding) -> tuple[str, ...]:
 
 
 def centre_contrasts(model: Model) -> Contrasts:
-    """Return the score of a typical row: numbers at their centre, and the levels of a column by their shares."""
+    """Return the contrasts that give the score of a typical row.
+
+    That row has each number at its centre, and weights the levels of each category by their shares.
+    """
     facts = model.facts
     centre = model.mean.copy()
     for column, features in columns_of_features(facts).items():
@@ -99,33 +109,38 @@ def centre_contrasts(model: Model) -> Contrasts:
 
 
 def variances(matrix: Mat, covariance: Mat) -> Vec:
-    """Return the variance (k,) of each combination of parameters in ``matrix`` (k, d)."""
-    result: Vec = np.maximum(((matrix @ covariance) * matrix).sum(axis=1), 0.0)
-    return result
+    """Return the variance (k,) of each row of ``matrix`` (k, d) applied to parameters with this ``covariance``."""
+    contrast_variances: Vec = np.maximum(((matrix @ covariance) * matrix).sum(axis=1), 0.0)
+    return contrast_variances
 
 
 def _standardise(model: Model, row: Vec) -> Vec:
-    """Return a row of features as the model multiplies it."""
+    """Return a row of features on the model's scale, followed by a 1 if the model has an intercept."""
     has_intercept, _ = layout(model)
-    scaled: Vec = (row - model.mean) / model.deviation
-    return np.append(scaled, 1.0) if has_intercept else scaled
+    scaled_row: Vec = (row - model.mean) / model.deviation
+    return np.append(scaled_row, 1.0) if has_intercept else scaled_row
 
 
 def _by_class(model: Model, names: tuple[str, ...], matrix: Mat) -> Contrasts:
-    """Return combinations of features, of which the first is a whole score, as combinations of parameters."""
+    """Return contrasts of the model's parameters, from the combinations of features in the rows of ``matrix``.
+
+    The first row is an absolute score, such as the intercept, so it gets the target's centre as its offset. With
+    several scores, each combination is repeated for every class but the first, as a difference from the first.
+    """
     facts = model.facts
-    _, scores = layout(model)
-    if scores == 1:
+    _, score_count = layout(model)
+    if score_count == 1:
         offsets = np.zeros(len(names))
         offsets[0] = facts.level
         return Contrasts(names, facts.unit * matrix, offsets)
-    against_first = np.eye(scores)[1:] - np.eye(scores)[0]
-    blocks = [np.kron(matrix, difference) for difference in against_first]
-    by_class = _name_by_class(model, names)
-    return Contrasts(by_class, np.concatenate(blocks), np.zeros(len(by_class)))
+    class_differences = np.eye(score_count)[1:] - np.eye(score_count)[0]
+    blocks = [np.kron(matrix, difference) for difference in class_differences]
+    contrast_names = _name_by_class(model, names)
+    return Contrasts(contrast_names, np.concatenate(blocks), np.zeros(len(contrast_names)))
 
 
 def _name_by_class(model: Model, names: tuple[str, ...]) -> tuple[str, ...]:
+    """Return ``names`` once for each class but the first, with the label of the class in brackets."""
     classes = model.facts.kinds or tuple(map(str, range(layout(model)[1])))
     return tuple(f"{name} ({label})" for label in classes[1:] for name in names)
 

@@ -3,10 +3,11 @@
 Theory of operation
 -------------------
 A curve is a partial dependence: the mean score when one column is set to a value. The importance of a column is the
-root of the mean variance of the score when that column alone varies, which includes its interactions.
+square root of the mean variance of the score when that column alone varies, which includes its interactions.
 
-A model file has no rows, so the means are taken over independent columns with the agreed marginals. Every feature is a
-product of functions of single columns, and these means are therefore exact products of means.
+A model file has no rows, so the means are taken over independent columns with the marginal distributions on which the
+ranks have agreed. Every feature is a product of functions of single columns, and these means are therefore exact
+products of means.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _UPPER = 0.975
 _TAIL = 0.002
 """The share of the rows at either end of a column of numbers that its curve leaves out."""
 _RAREST_LEVEL = 1e-3
-"""The share that a level gets if most sites lack it."""
+"""The smallest share of a categorical level, which a level gets if most sites lack it."""
 
 
 class _Column(NamedTuple):
@@ -40,43 +41,48 @@ class _Column(NamedTuple):
 
     name: str
     features: list[int]
-    """Its f features before the map."""
+    """The indices of the column's f features, before the feature map is applied."""
     values: Sequence[float | str]
     standardised: Mat
-    """(k, f)"""
+    """The standardised features (k, f) that encode each value."""
     shares: Vec
-    """(k,) Their sum is 1."""
+    """The share (k,) of the rows that has each value. The shares sum to 1."""
 
 
 class _Factors(NamedTuple):
-    """What a column contributes to the j mapped features that depend on it."""
+    """The factors that one column contributes to the j mapped features that depend on it."""
 
     features: NDArray[np.int64]
-    """(j,) Ascending."""
+    """The indices (j,) of these mapped features, in ascending order."""
     values: Mat
-    """(k, j)"""
+    """The factor (k, j) of each mapped feature at each of the column's k values."""
 
 
 def name_features(model: Model) -> dict[int, str]:
-    """Return the user's column for each feature of the model's dictionary that depends on one column only."""
+    """Return the name of the user's column for each mapped feature that depends on only one column."""
     assert model.dictionary
-    column_of = {feature: name for name, features in columns_of_features(model.facts).items() for feature in features}
-    names = [{column_of[feature] for feature in row if feature in column_of} for row in _list_inputs(model.dictionary)]
-    return {feature: columns.pop() for feature, columns in enumerate(names) if len(columns) == 1}
+    column_by_feature = {
+        feature: name for name, features in columns_of_features(model.facts).items() for feature in features
+    }
+    column_sets = [
+        {column_by_feature[feature] for feature in row if feature in column_by_feature}
+        for row in _list_inputs(model.dictionary)
+    ]
+    return {feature: columns.pop() for feature, columns in enumerate(column_sets) if len(columns) == 1}
 
 
 def compute_curves(model: Model, population: Population | None) -> tuple[Curve, ...]:
     """Return the curves of the population, the most important column first.
 
-    Without a population they are those of the model itself, and have no band. The result is empty unless the model is
-    linear in the features of a dictionary.
+    Without a population, the curves are those of the model itself, and have no confidence band. The result is empty
+    unless the model is linear in the features of a dictionary.
     """
     dictionary = model.dictionary
     if dictionary is None:
         return ()
-    has_intercept, scores = layout(model)
-    size = len(dictionary.groups)
-    if model.models.shape[1] != (size + has_intercept) * scores:
+    has_intercept, score_count = layout(model)
+    feature_count = len(dictionary.groups)
+    if model.models.shape[1] != (feature_count + has_intercept) * score_count:
         return ()
     columns = list(_describe_columns(model, dictionary.marginals))
     factors = _factorise(dictionary, columns)
@@ -84,54 +90,63 @@ def compute_curves(model: Model, population: Population | None) -> tuple[Curve, 
     for index, column in enumerate(columns):
         features, values = factors[index]
         other_means, other_products = _average_others(index, columns, factors)
-        centred = values - column.shares @ values
-        total_covariance = (centred.T * column.shares) @ centred * other_products
-        parameters = (features[:, None] * scores + np.arange(scores)).ravel()
-        mean = (population.mean if population else model.shares @ model.models)[parameters]
-        group = []
+        centred_values = values - column.shares @ values
+        total_covariance = (centred_values.T * column.shares) @ centred_values * other_products
+        parameter_indices = (features[:, None] * score_count + np.arange(score_count)).ravel()
+        mean_parameters = (population.mean if population else model.shares @ model.models)[parameter_indices]
+        column_curves = []
         for label, difference in _list_scores(model):
-            slopes = mean.reshape(-1, scores) @ difference
+            slopes = mean_parameters.reshape(-1, score_count) @ difference
             importance = sqrt(max(float(slopes @ total_covariance @ slopes), 0.0))
-            contrasts = np.kron(centred * other_means, difference)
-            estimates = contrasts @ mean
+            contrasts = np.kron(centred_values * other_means, difference)
+            estimates = contrasts @ mean_parameters
             curve_sd = sqrt(float(column.shares @ estimates**2))
             bands: Sequence[tuple[float, ...]] = [()] * len(estimates)
             between_sd = None
             if population:
-                margins, spreads = _compute_uncertainty(contrasts, parameters, population)
-                bands = np.column_stack((estimates - margins, estimates + margins, spreads)).tolist()
-                between_sd = sqrt(float(column.shares @ spreads**2))
-            figures = zip(column.values, column.shares.tolist(), estimates.tolist(), bands, strict=True)
-            points = tuple(CurvePoint(value, share, estimate, *band) for value, share, estimate, band in figures)
-            group.append(Curve(column.name, label, importance, curve_sd, between_sd, points))
-        curves.append(group)
-    curves.sort(key=lambda group: -max(curve.importance for curve in group))
-    return tuple(curve for group in curves for curve in group)
+                margins, between_sds = _compute_uncertainty(contrasts, parameter_indices, population)
+                bands = np.column_stack((estimates - margins, estimates + margins, between_sds)).tolist()
+                between_sd = sqrt(float(column.shares @ between_sds**2))
+            point_fields = zip(column.values, column.shares.tolist(), estimates.tolist(), bands, strict=True)
+            points = tuple(CurvePoint(value, share, estimate, *band) for value, share, estimate, band in point_fields)
+            column_curves.append(Curve(column.name, label, importance, curve_sd, between_sd, points))
+        curves.append(column_curves)
+    curves.sort(key=lambda column_curves: -max(curve.importance for curve in column_curves))
+    return tuple(curve for column_curves in curves for curve in column_curves)
 
 
 def _list_scores(model: Model) -> list[tuple[str, Vec]]:
-    """Return the class of each score that is shown, and its weights on the scores of the model."""
+    """Return the class label of each displayed score, and the weights that form it from the scores of the model."""
     facts = model.facts
-    _, scores = layout(model)
-    if scores == 1:
+    _, score_count = layout(model)
+    if score_count == 1:
         return [("", np.array([facts.unit]))]
-    classes = facts.kinds or tuple(map(str, range(scores)))
-    against_first = np.eye(scores)[1:] - np.eye(scores)[0]
-    return list(zip(classes[1:] if scores > 2 else [""], against_first, strict=True))
+    classes = facts.kinds or tuple(map(str, range(score_count)))
+    class_differences = np.eye(score_count)[1:] - np.eye(score_count)[0]
+    return list(zip(classes[1:] if score_count > 2 else [""], class_differences, strict=True))
 
 
-def _compute_uncertainty(contrasts: Mat, parameters: NDArray[np.int64], population: Population) -> tuple[Vec, Vec]:
-    """Return half the width of the band, and the standard deviation between tasks, of each contrast (k, j)."""
-    block = np.ix_(parameters, parameters)
-    uncertainty = variances(contrasts, population.mean_covariance[block])
-    between = variances(contrasts, population.between[block])
-    tasks = max(int(np.count_nonzero(population.rows)), 2)
-    # Satterthwaite's degrees of freedom: only the part that comes from the spread of the tasks is estimated from few.
-    share = np.clip(between / tasks / np.maximum(uncertainty, np.finfo(float).tiny), 1e-3, 1.0)
-    return stdtrit((tasks - 1) / share**2, _UPPER) * np.sqrt(uncertainty), np.sqrt(between)
+def _compute_uncertainty(
+    contrasts: Mat, parameter_indices: NDArray[np.int64], population: Population
+) -> tuple[Vec, Vec]:
+    """Return half the width of the 95 % band, and the standard deviation between tasks, of each contrast.
+
+    ``contrasts`` (k, j) weights the j parameters with the given indices.
+    """
+    block = np.ix_(parameter_indices, parameter_indices)
+    mean_variances = variances(contrasts, population.mean_covariance[block])
+    between_variances = variances(contrasts, population.between[block])
+    task_count = max(int(np.count_nonzero(population.rows)), 2)
+    # These are Satterthwaite's degrees of freedom. Only the part of the variance that comes from the spread between
+    # tasks is estimated from few observations.
+    between_share = np.clip(
+        between_variances / task_count / np.maximum(mean_variances, np.finfo(float).tiny), 1e-3, 1.0
+    )
+    return stdtrit((task_count - 1) / between_share**2, _UPPER) * np.sqrt(mean_variances), np.sqrt(between_variances)
 
 
 def _describe_columns(model: Model, marginals: Mat) -> Iterator[_Column]:
+    """Yield the distribution of each column of the user's table, from the ``marginals`` of its features."""
     facts = model.facts
     categories = facts.schema.categories if facts.schema else {}
     for name, features in columns_of_features(facts).items():
@@ -139,56 +154,59 @@ def _describe_columns(model: Model, marginals: Mat) -> Iterator[_Column]:
             continue
         mean = model.mean[features]
         deviation = model.deviation[features]
-        below = marginals[:-1, features]
+        cdf = marginals[:-1, features]
         values: Sequence[float | str]
         if name in categories:
             values = categories[name]
             rows = np.eye(len(features))
-            pairs = zip((0.5 - mean) / deviation, below.T, strict=True)
-            shares = np.array([max(1 - np.interp(half, GRID, column), _RAREST_LEVEL) for half, column in pairs])
+            pairs = zip((0.5 - mean) / deviation, cdf.T, strict=True)
+            shares = np.array(
+                [max(1 - np.interp(threshold, GRID, column), _RAREST_LEVEL) for threshold, column in pairs]
+            )
         else:
-            values, shares = _choose_values(below[:, 0], float(mean[0]), float(deviation[0]))
+            values, shares = _choose_values(cdf[:, 0], float(mean[0]), float(deviation[0]))
             rows = np.array(values)[:, None]
         yield _Column(name, features, values, (rows - mean) / deviation, shares / shares.sum())
 
 
-def _choose_values(below: Vec, mean: float, deviation: float) -> tuple[list[float], Vec]:
+def _choose_values(cdf: Vec, mean: float, deviation: float) -> tuple[list[float], Vec]:
     """Return a value for each cell of the grid that holds rows, in the units of the data, and the shares of the cells.
 
-    The roundest number of a cell stands for it, which recovers the values of flags and of small counts.
+    ``cdf`` is the column's distribution function at the points of the grid. Each cell is represented by its number with
+    the fewest digits, which recovers the values of indicators and of small counts.
     """
-    cumulative = np.concatenate(([0.0], below, [1.0]))
-    shares = np.diff(cumulative)
-    cells = np.flatnonzero((shares > 0) & (cumulative[1:] > _TAIL) & (cumulative[:-1] < 1 - _TAIL))
+    padded_cdf = np.concatenate(([0.0], cdf, [1.0]))
+    shares = np.diff(padded_cdf)
+    cells = np.flatnonzero((shares > 0) & (padded_cdf[1:] > _TAIL) & (padded_cdf[:-1] < 1 - _TAIL))
     edges = mean + deviation * np.concatenate(([4 * GRID[0]], GRID, [4 * GRID[-1]]))
     centres = mean + deviation * np.concatenate((GRID[:1], (GRID[:-1] + GRID[1:]) / 2, GRID[-1:]))
     return [_find_roundest(edges[cell], edges[cell + 1], centres[cell]) for cell in cells], shares[cells]
 
 
 def _find_roundest(low: float, high: float, centre: float) -> float:
-    """Return the number with the fewest digits from ``low`` to ``high``; of several, the nearest to ``centre``."""
-    first = -ceil(log10(max(abs(low), abs(high)) or 1.0))
-    for digits in range(first, first + 16):
+    """Return the number with the fewest digits between ``low`` and ``high``, preferring the nearest to ``centre``."""
+    min_digits = -ceil(log10(max(abs(low), abs(high)) or 1.0))
+    for digits in range(min_digits, min_digits + 16):
         step = 10.0**-digits
         candidates = [round(float(centre) + shift, digits) + 0.0 for shift in (0.0, -step, step)]
-        if inside := [number for number in candidates if low <= number < high]:
-            return inside[0]
+        if matches := [number for number in candidates if low <= number < high]:
+            return matches[0]
     return float(centre)
 
 
 def _list_inputs(dictionary: Dictionary) -> NDArray[np.int64]:
-    """Return (q, 3) the inputs on which each feature depends, padded with their number p."""
-    single = np.concatenate((np.arange(dictionary.columns), dictionary.wave_columns))
-    padding = np.full((len(single), 2), dictionary.columns)
-    return np.vstack((np.column_stack((single, padding)), dictionary.ramps.columns))
+    """Return the indices (q, 3) of the inputs on which each mapped feature depends, padded with the input count p."""
+    single_inputs = np.concatenate((np.arange(dictionary.columns), dictionary.wave_columns))
+    padding = np.full((len(single_inputs), 2), dictionary.columns)
+    return np.vstack((np.column_stack((single_inputs, padding)), dictionary.ramps.columns))
 
 
 def _factorise(dictionary: Dictionary, columns: Sequence[_Column]) -> list[_Factors]:
-    """Return the factors of each column. All columns go through the dictionary side by side."""
+    """Return the factors of each column. The values of all columns are mapped together, in one matrix."""
     rows = np.zeros((max(len(column.shares) for column in columns), dictionary.columns))
     for column in columns:
         rows[: len(column.shares), column.features] = column.standardised
-    mapped = dictionary(rows)
+    mapped_rows = dictionary(rows)
     ramps = dictionary.ramps
     positions = np.column_stack((dictionary.locate(rows), np.zeros(len(rows))))
     ramp_values = np.clip(ramps.steepness * (positions[:, ramps.columns] - ramps.thresholds), -1.0, 1.0)
@@ -196,25 +214,28 @@ def _factorise(dictionary: Dictionary, columns: Sequence[_Column]) -> list[_Fact
     first_product = len(inputs) - len(ramps.columns)
     factors = []
     for column in columns:
-        is_own = np.isin(inputs, column.features)
-        mapped[:, first_product:] = np.where(is_own[first_product:], ramp_values, 1.0).prod(axis=2)
-        features = np.flatnonzero(is_own.any(axis=1))
-        factors.append(_Factors(features, mapped[: len(column.shares), features]))
+        is_column_input = np.isin(inputs, column.features)
+        mapped_rows[:, first_product:] = np.where(is_column_input[first_product:], ramp_values, 1.0).prod(axis=2)
+        features = np.flatnonzero(is_column_input.any(axis=1))
+        factors.append(_Factors(features, mapped_rows[: len(column.shares), features]))
     return factors
 
 
 def _average_others(index: int, columns: Sequence[_Column], factors: Sequence[_Factors]) -> tuple[Vec, Mat]:
-    """Return the first (j,) and second (j, j) moments of what the other columns contribute to a column's features."""
+    """Return the first (j,) and second (j, j) moments of the other columns' factors in the features of one column.
+
+    ``index`` is the position of that column among ``columns``.
+    """
     features = factors[index].features
-    own = set(features.tolist())
+    feature_set = set(features.tolist())
     means = np.ones(len(features))
     products = np.ones((len(features), len(features)))
-    for other, (column, (other_features, other_values)) in enumerate(zip(columns, factors, strict=True)):
-        if other == index or own.isdisjoint(other_features.tolist()):
+    for other_index, (column, (other_features, other_values)) in enumerate(zip(columns, factors, strict=True)):
+        if other_index == index or feature_set.isdisjoint(other_features.tolist()):
             continue
-        _, ours, theirs = np.intersect1d(features, other_features, return_indices=True)
+        _, positions, other_positions = np.intersect1d(features, other_features, return_indices=True)
         values = np.ones((len(column.shares), len(features)))
-        values[:, ours] = other_values[:, theirs]
+        values[:, positions] = other_values[:, other_positions]
         means *= column.shares @ values
         products *= (values.T * column.shares) @ values
     return means, products

@@ -39,11 +39,11 @@ _NOT_CERTIFIED = {
 _UPPER = 0.975
 """The upper end of a 95 % interval."""
 _UNDETERMINED = 1e3
-"""Variance of a combination of standardised parameters, of length 1, above which the data do not determine it."""
+"""The data do not determine a unit-length combination of standardised parameters whose variance is above this."""
 
 
 def estimate_effects(contrasts: Contrasts, population: Population) -> tuple[Effect, ...]:
-    """Return any combinations of the population's parameters, from their stored covariance."""
+    """Return the estimate and interval of each contrast of the population's parameters, from their covariance."""
     estimates = contrasts.matrix @ population.effects + contrasts.offsets
     effect_variances = variances(contrasts.matrix, population.effects_covariance)
     effects = []
@@ -61,12 +61,15 @@ def estimate_effects(contrasts: Contrasts, population: Population) -> tuple[Effe
 def list_population_effects(
     contrasts: Contrasts, population: Population, unit: float
 ) -> tuple[tuple[PopulationEffect, ...], list[str]]:
-    """Return the effects of the summary and the notes on them. A score of 1 is ``unit`` in the user's units."""
+    """Return the population effects with their tests and certified intervals, and the notes on them.
+
+    ``unit`` is the size of a model score of 1 in the user's units.
+    """
     rows = population.list_effect_rows()
     estimates = (contrasts.matrix @ population.effects + contrasts.offsets) / unit
     if len(rows) == len(estimates) and np.allclose(estimates, [row.estimate for row in rows], 1e-4, 1e-6):
         effects = tuple(_read_row(name, row, unit) for name, row in zip(contrasts.names, rows, strict=True))
-    else:  # an earlier release, or ranks that have standardised their columns differently
+    else:  # The run is from an earlier release, or its ranks have standardised their columns differently.
         rows = []
         effects = tuple(PopulationEffect(*astuple(effect)) for effect in estimate_effects(contrasts, population))
     dofs = [row.dof for row in rows] or [
@@ -78,6 +81,7 @@ def list_population_effects(
 
 
 def _add_test(effect: PopulationEffect, dof: float) -> PopulationEffect:
+    """Return the effect with the two-sided p-value of Student's t test, if it has a standard error."""
     if effect.estimate is None or not effect.se:
         return effect
     dof = min(float(dof), UNLIMITED_DOF)
@@ -85,28 +89,35 @@ def _add_test(effect: PopulationEffect, dof: float) -> PopulationEffect:
 
 
 def _read_row(name: str, row: EffectRow, unit: float) -> PopulationEffect:
+    """Return a stored row of the effect table as an effect in the user's units, with its certified interval."""
     if not isfinite(row.error):
         return PopulationEffect(name)
     if row.is_separated:
         return PopulationEffect(name, unit * row.estimate, not_certified="the outcomes are separated")
     effect = _make_effect(name, unit * row.estimate, unit * row.error, float(stdtrit(row.dof, _UPPER)))
-    plain = PopulationEffect(*astuple(effect))
-    kind = Certification(int(row.certification))
-    if kind in _NOT_CERTIFIED:
-        return replace(plain, not_certified=_NOT_CERTIFIED[kind].format(count=f"{row.byzantine:,.0f}"))
-    survived = int(row.sign_survives) if 0 <= row.sign_survives < inf else None
-    is_enumerated = kind == Certification.ENUMERATED
-    certified = Certified(unit * row.low, unit * row.high, int(row.byzantine), survived, is_enumerated)
-    return replace(plain, certified=certified)
+    population_effect = PopulationEffect(*astuple(effect))
+    certification = Certification(int(row.certification))
+    if certification in _NOT_CERTIFIED:
+        return replace(
+            population_effect, not_certified=_NOT_CERTIFIED[certification].format(count=f"{row.byzantine:,.0f}")
+        )
+    tolerated_count = int(row.sign_survives) if 0 <= row.sign_survives < inf else None
+    is_enumerated = certification == Certification.ENUMERATED
+    certified_interval = Certified(unit * row.low, unit * row.high, int(row.byzantine), tolerated_count, is_enumerated)
+    return replace(population_effect, certified=certified_interval)
 
 
 def _write_notes(effects: Sequence[PopulationEffect], rows: Sequence[EffectRow], unit: float) -> Iterator[str]:
-    if undetermined := ", ".join(effect.name for effect in effects if effect.estimate is None):
-        yield f"The data do not determine {undetermined}: a column is constant, or follows from other columns."
-    if separated := ", ".join(effect.name for effect, row in zip(effects, rows, strict=False) if row.is_separated):
+    """Yield notes on effects that are undetermined, separated, confounded, moved by flagged tasks or uncertified."""
+    if undetermined_names := ", ".join(effect.name for effect in effects if effect.estimate is None):
+        yield f"The data do not determine {undetermined_names}: a column is constant, or follows from other columns."
+    if separated_names := ", ".join(
+        effect.name for effect, row in zip(effects, rows, strict=False) if row.is_separated
+    ):
         yield (
-            f"The outcomes seem to be separated by {separated}, as they are when a group has no event. The size of "
-            f"such an effect is arbitrary, and it has no interval. Merge rare levels, or leave the column out."
+            f"The outcomes seem to be separated by {separated_names}, as they are when a group has no event. "
+            f"The size of such an effect is arbitrary, and it has no interval. "
+            "Merge rare levels, or leave the column out."
         )
     for effect, row in zip(effects, rows, strict=False):
         if isfinite(row.within):
@@ -114,51 +125,62 @@ def _write_notes(effects: Sequence[PopulationEffect], rows: Sequence[EffectRow],
                 f"The effect of {effect.name} is {unit * row.within:.3g} within tasks and {unit * row.between:.3g} "
                 f"between them, and the estimate mixes the two. To separate them, add each task's mean as a column."
             )
-    if moved := [
+    if shift_clauses := [
         f"{effect.name} would be {unit * row.with_all_tasks:.3g} in place of {unit * row.estimate:.3g}"
         for effect, row in zip(effects, rows, strict=False)
         if isfinite(row.with_all_tasks)
     ]:
-        yield f"The effects leave out the tasks that do not fit. With all tasks, {list_some(moved, 8)}."
-    uncertified: dict[str, list[str]] = {}
+        yield f"The effects leave out the tasks that do not fit. With all tasks, {list_some(shift_clauses, 8)}."
+    names_by_reason: dict[str, list[str]] = {}
     for effect in effects:
         if effect.not_certified and effect.se is not None:
-            uncertified.setdefault(effect.not_certified, []).append(effect.name)
-    for reason, names in uncertified.items():
-        which = "No effect has a" if len(names) == len(effects) else f"For {', '.join(names)} there is no"
-        yield f"{which} certified interval: {reason}."
+            names_by_reason.setdefault(effect.not_certified, []).append(effect.name)
+    for reason, names in names_by_reason.items():
+        opening = "No effect has a" if len(names) == len(effects) else f"For {', '.join(names)} there is no"
+        yield f"{opening} certified interval: {reason}."
 
 
 def list_task_effects(
     contrasts: Contrasts, population: Population, models: Mapping[str, Model]
 ) -> dict[str, tuple[Effect, ...]]:
-    """Return the effects of each task that has an honest model here, or a valid summary in the population.
+    """Return the effects of each task that has an honest model in ``models``, or valid statistics in the population.
 
-    The population has the error of each parameter but not their covariances, so the error of a combination of several
-    parameters needs the model of that task. That model is shrunk for predictions, so its effects are shown only for a
-    task that the population lacks, and in runs of earlier releases.
+    The population stores the standard error of each parameter of a task, but not their covariances. So the standard
+    error of a combination of several parameters needs the task's own model. That model is shrunk for prediction, so its
+    estimates are used only for a task that the population lacks, and in runs of earlier releases.
     """
     matrix = contrasts.matrix
     errors = population.task_errors @ np.abs(matrix.T)
     errors[:, np.count_nonzero(matrix, axis=1) > 1] = np.nan
-    figures = dict(
+    parameters_and_errors = dict(
         compress(zip(population.names, zip(population.task_models, errors, strict=True), strict=True), population.rows)
     )
     for name, model in models.items():
         if model.own and not model.facts.byzantine:
-            own = model.shares @ model.models if model.own.model is None else model.own.model
-            own = figures[name][0] if name in figures and len(population.effect_table) else own
-            figures[name] = own, np.sqrt(variances(matrix, model.own.covariance))
+            parameters = model.shares @ model.models if model.own.model is None else model.own.model
+            parameters = (
+                parameters_and_errors[name][0]
+                if name in parameters_and_errors and len(population.effect_table)
+                else parameters
+            )
+            parameters_and_errors[name] = parameters, np.sqrt(variances(matrix, model.own.covariance))
     quantiles = repeat(float(ndtri(_UPPER)))
     return {
         name: tuple(
-            map(_make_effect, contrasts.names, (matrix @ own + contrasts.offsets).tolist(), errors.tolist(), quantiles)
+            map(
+                _make_effect,
+                contrasts.names,
+                (matrix @ parameters + contrasts.offsets).tolist(),
+                errors.tolist(),
+                quantiles,
+            )
         )
-        for name, (own, errors) in figures.items()
+        for name, (parameters, errors) in parameters_and_errors.items()
     }
 
 
 def _make_effect(name: str, estimate: float, error: float, quantile: float) -> Effect:
+    """Return an effect with an interval of ``quantile`` standard errors each way, unless ``error`` is NaN."""
     if error != error:
         return Effect(name, estimate)
     return Effect(name, estimate, error, estimate - quantile * error, estimate + quantile * error)

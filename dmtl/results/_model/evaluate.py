@@ -1,4 +1,4 @@
-"""One stored model applied to rows: their scale, their map, and the outputs of the run's loss."""
+"""Applying one stored model to rows: scaling, the feature map, and the predictions of the run's loss."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ __all__ = ["compute_outputs", "design_matrix", "model_inputs"]
 
 
 def model_inputs(model: Model, rows: Mat, describe_row: Callable[[int], str]) -> Mat:
-    """Return rows (m, p) in the units of the data as the model's task reads them: filled, scaled and mapped.
+    """Return ``rows`` (m, p), which are in the units of the data, imputed, scaled and mapped as the model needs them.
 
-    Raises ConfigError for a gap that the model cannot fill; ``describe_row`` names its row.
+    Raises ConfigError for a missing value that the model cannot impute. ``describe_row`` names its row in the message.
     """
     facts = model.facts
     if np.isnan(entries(rows)).any():
@@ -50,33 +50,35 @@ def model_inputs(model: Model, rows: Mat, describe_row: Callable[[int], str]) ->
 
 
 def design_matrix(model: Model, inputs: Mat) -> Mat:
-    """Return the dense rows (m, q) that a linear model multiplies, from its ``model_inputs``."""
+    """Return the dense design matrix (m, q) of a linear model, from the result of ``model_inputs``."""
     has_intercept, _ = layout(model)
     design = np.asarray(dense(inputs, "an interval"), np.float64)
     return np.column_stack([design, np.ones(len(design))]) if has_intercept else design
 
 
 def compute_outputs(model: Model, inputs: Mat) -> Mat:
-    """Return numbers (m,) or shares of classes (m, classes), from the ``model_inputs``."""
+    """Return predicted numbers (m,) or class probabilities (m, classes), from the result of ``model_inputs``."""
     facts = model.facts
-    # A task evaluates its test rows, so new ones are predicted by the same code.
-    count = inputs.shape[0]
-    training = inputs[[0, 0]] if count else np.zeros((2, inputs.shape[1]))  # A batch norm needs two rows.
-    data = Dataset(training, np.zeros(2), inputs[:0], np.zeros(0), inputs, np.zeros(count), classes=facts.classes)
+    # A task evaluates its test rows, so new rows are passed as test rows and predicted by the same code.
+    row_count = inputs.shape[0]
+    placeholder_rows = inputs[[0, 0]] if row_count else np.zeros((2, inputs.shape[1]))  # A batch norm needs two rows.
+    data = Dataset(
+        placeholder_rows, np.zeros(2), inputs[:0], np.zeros(0), inputs, np.zeros(row_count), classes=facts.classes
+    )
     settings = make_component(model, "task")
     if isinstance(settings, Poisson):  # The limits come from the true training rows, and are stored.
         settings = replace(settings, limited=False)
-    name = str(facts.task.get("name"))
-    with keeping_threads(name) if name in ("cnn", "torch") or sys.modules.get("torch") else nullcontext():
+    loss_name = str(facts.task.get("name"))
+    with keeping_threads(loss_name) if loss_name in ("cnn", "torch") or sys.modules.get("torch") else nullcontext():
         task = settings.build(replace(data, level=facts.level, unit=facts.unit))
         pairs = zip(model.models, model.statistics, strict=True)
         outputs = [_predict_test_rows(task, parameters, statistics) for parameters, statistics in pairs]
-    shape = (count, facts.classes) if facts.classes else (count,)
-    if ":" in name and outputs[0].shape != shape:
+    shape = (row_count, facts.classes) if facts.classes else (row_count,)
+    if ":" in loss_name and outputs[0].shape != shape:
         content = "the probability of each class" if facts.classes else "a number"
         raise ConfigError(
-            f"predictions(w) of the loss {name} returns the shape {outputs[0].shape}. Return {content} for each row "
-            f"of data.test_x, which makes {shape} here."
+            f"predictions(w) of the loss {loss_name} returns the shape {outputs[0].shape}. Return {content} "
+            f"for each row of data.test_x, which makes {shape} here."
         )
     if model.count_limits is not None:
         for rates, limit in zip(outputs, model.count_limits, strict=True):
@@ -85,7 +87,7 @@ def compute_outputs(model: Model, inputs: Mat) -> Mat:
 
 
 def _predict_test_rows(task: Any, parameters: Vec, statistics: Vec) -> Mat:
-    """Return the predictions of a task, which may be an object of the user's own without a base class."""
+    """Return a task's predictions for its test rows. The task may be a user's own object without a base class."""
     if isinstance(task, PlainTask):
         task = task.task
     if isinstance(task, Task):

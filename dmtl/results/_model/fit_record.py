@@ -1,7 +1,7 @@
-"""What ``fit`` keeps in addition to the models: cross-validated errors, calibration scores, and notes on the data.
+"""The record that ``fit`` stores beside the models: cross-validated errors, conformity scores and notes on the data.
 
-Each process writes ``fit-RANK.json`` for its own tasks. An entry names the model that it belongs to, so that a later
-run in the same folder does not inherit it.
+Each process writes ``fit-RANK.json`` for its own tasks. Each entry holds a hash of its model, so that a later run in
+the same folder does not inherit the entry.
 """
 
 from __future__ import annotations
@@ -38,42 +38,43 @@ __all__ = [
 ]
 
 _LARGEST = 2**30
-"""Bytes of a file."""
+"""The largest size of a record file that is read, in bytes."""
 _MOST_QUARTILES = 4
 _MOST_SHARE = 0.05
-"""A task may weigh as much as four large tasks, or as this share of all tasks if they were large."""
+"""A task may weigh four times the upper quartile, or this share of the total if all tasks had that quartile's weight.
+"""
 
 
 class TaskRecord(msgspec.Struct, frozen=True):
-    """The held-out rows of one task."""
+    """The errors and conformity scores of one task on its held-out rows."""
 
     model: str
-    """``digest_model`` of its final model."""
+    """The hash of the task's final model, from ``digest_model``."""
     rows: int = 0
-    """Rows that cross-validation has predicted."""
+    """The number of rows that cross-validation has predicted."""
     weight: float = 0.0
-    """The sum of their weights."""
+    """The sum of the weights of these rows."""
     scores: tuple[Score, ...] = ()
     classes: ClassScores | None = None
     calibration: tuple[float, ...] = ()
-    """Conformity scores of the rows that entered no fit and no message, ascending."""
+    """The conformity scores of the rows that entered no fit and no message, in ascending order."""
     complete: TaskSummary | None = None
     population: FitSummary | None = None
-    """Only release 0.5.0 has written these two; see ``restore_stored_effects``."""
+    """Only release 0.5.0 wrote ``complete`` and ``population``; see ``restore_stored_effects``."""
 
 
 class FitRecord(msgspec.Struct, frozen=True):
-    """The tasks of one process, or of all processes that wrote into a folder."""
+    """The records of the tasks of one process, or of all processes that wrote into a folder."""
 
     format: int = FORMAT
     folds: int = 0
     notes: tuple[StoredText, ...] = ()
-    """Their advice is data, which the entry point that shows them spells."""
+    """Notes whose advice is stored as data, so that each entry point can show it in its own syntax."""
     tasks: dict[str, TaskRecord] = {}
 
     @property
     def counts_sites(self) -> bool:
-        """Whether pooled figures limit the weight of a task. A fit of an earlier release keeps those that it had."""
+        """Whether pooled errors limit the weight of each task. Fits of earlier releases keep their full weights."""
         return self.format >= FIRST_FORMAT_WITH_LIMITED_WEIGHTS
 
 
@@ -92,10 +93,10 @@ def write_fit_record(folder: Path, rank: int, record: FitRecord) -> None:
 def read_fit_record(
     folder: Path, models: Mapping[str, Model], labels: Sequence[str] = (), files: ChosenFiles | None = None
 ) -> FitRecord:
-    """Return what the files of a folder say about these models; a damaged file is left out with a note.
+    """Return the merged record of these ``models`` from the files of a folder. A damaged file is skipped with a note.
 
-    A fit that has just written the folder gives the ``labels`` of all its tasks, whose entries need no models.
-    The ``files`` of the folder are chosen unless they are given.
+    A fit that has just written the folder passes the ``labels`` of all its tasks, and then all entries are taken
+    without comparing them with a model. ``files`` defaults to the result of ``choose_files``.
     """
     folds = 0
     format_number = FORMAT
@@ -109,47 +110,52 @@ def read_fit_record(
             notes.append(f"{path} is damaged, so its cross-validated errors and calibration rows are left out.")
             continue
         checked(record.format, path)
-        named = ((name, task) for name, task in record.tasks.items() if name in models)
-        matching = ((name, task) for name, task in named if task.model == digest_model(models[name]))
-        if current := record.tasks if labels else dict(matching):
-            tasks |= current
+        model_entries = ((name, task) for name, task in record.tasks.items() if name in models)
+        matching_entries = ((name, task) for name, task in model_entries if task.model == digest_model(models[name]))
+        if current_tasks := record.tasks if labels else dict(matching_entries):
+            tasks |= current_tasks
             notes += record.notes
             folds = record.folds
             format_number = record.format
-    described = [model.facts for model in models.values() if model.population]
-    if not tasks and any(facts.has_gaps and not facts.has_complete_rows for facts in described):
+    population_facts = [model.facts for model in models.values() if model.population]
+    if not tasks and any(facts.has_gaps and not facts.has_complete_rows for facts in population_facts):
         notes.append("The effects rest on filled gaps, which can bias them. 'dmtl fit' takes them from complete rows.")
-    if described and files.has_lost_rank:
+    if population_facts and files.has_lost_rank:
         from dmtl.results._sites import site_warnings  # It loads the planner, which a prediction does not need.
 
         notes += [sentence[0].upper() + sentence[1:] for sentence in site_warnings(folder)]
-    is_part = any(model.facts.ranks > max(len(models), len(tasks)) for model in models.values())
-    if is_part and (absent := find_absent_ranks(folder)):
+    is_partial = any(model.facts.ranks > max(len(models), len(tasks)) for model in models.values())
+    if is_partial and (absent_ranks := find_absent_ranks(folder)):
         notes.append(
-            f"{describe_absent_ranks(absent).capitalize()}, so their own models and errors are left out. To include "
-            f"them, {COPY_ADVICE}."
+            f"{describe_absent_ranks(absent_ranks).capitalize()}, so their own models and errors are left out. "
+            f"To include them, {COPY_ADVICE}."
         )
-    ordered = {name: tasks[name] for name in labels or models if name in tasks}
-    return FitRecord(format_number, folds, tuple(dict.fromkeys(notes)), ordered)
+    ordered_tasks = {name: tasks[name] for name in labels or models if name in tasks}
+    return FitRecord(format_number, folds, tuple(dict.fromkeys(notes)), ordered_tasks)
 
 
-def restore_stored_effects(summary: FitSummary, record: FitRecord, informed: str) -> FitSummary:
-    """Return the summary that release 0.5.0 gave for a table with gaps, and any other as it is.
+def restore_stored_effects(summary: FitSummary, record: FitRecord, population_task: str) -> FitSummary:
+    """Return the summary with the effects that release 0.5.0 stored for a table with missing values, if there are any.
 
-    That release kept the effects of the complete rows in the record, and the population's with the ``informed`` task.
+    That release kept the effects of the complete rows in the record, and those of the population in the entry of the
+    task ``population_task``.
     """
-    stored = record.tasks[informed].population if informed in record.tasks else None
-    if not stored:
+    stored_summary = record.tasks[population_task].population if population_task in record.tasks else None
+    if not stored_summary:
         return summary
     tasks = []
     for task in summary.tasks:
-        own = (task.name in record.tasks and record.tasks[task.name].complete) or TaskSummary(task.name)
-        tasks.append(msgspec.structs.replace(task, weight=own.weight, level=own.level, effects=own.effects))
-    return msgspec.structs.replace(stored, tasks=tuple(tasks))
+        stored_task = (task.name in record.tasks and record.tasks[task.name].complete) or TaskSummary(task.name)
+        tasks.append(
+            msgspec.structs.replace(
+                task, weight=stored_task.weight, level=stored_task.level, effects=stored_task.effects
+            )
+        )
+    return msgspec.structs.replace(stored_summary, tasks=tuple(tasks))
 
 
 def limit_weights(tasks: Sequence[TaskRecord]) -> list[TaskRecord]:
-    """Return the tasks with weights of which none decides a pooled error.
+    """Return the task records with their weights clipped, so that no single task dominates a pooled error.
 
     The limit is a multiple of the upper quartile, which a fifth of the tasks cannot raise beyond the honest weights.
     """
@@ -159,19 +165,21 @@ def limit_weights(tasks: Sequence[TaskRecord]) -> list[TaskRecord]:
 
 
 def pool_class_scores(tasks: Sequence[TaskRecord]) -> ClassScores | None:
-    """Return the scores of all rows of these tasks, with the mean of their AUCs; None unless they have classes."""
-    parts = [(task.classes, task.weight) for task in tasks if task.classes]
-    if not parts:
+    """Return the class scores of all rows of these tasks, with their weighted mean AUC, or None without classes."""
+    weighted_scores = [(task.classes, task.weight) for task in tasks if task.classes]
+    if not weighted_scores:
         return None
-    log_loss = sum(scores.log_loss * weight for scores, weight in parts) / sum(weight for _, weight in parts)
-    areas = [(scores.auc, weight) for scores, weight in parts if scores.auc is not None]
+    log_loss = sum(scores.log_loss * weight for scores, weight in weighted_scores) / sum(
+        weight for _, weight in weighted_scores
+    )
+    areas = [(scores.auc, weight) for scores, weight in weighted_scores if scores.auc is not None]
     auc = sum(area * weight for area, weight in areas) / sum(weight for _, weight in areas) if areas else None
-    calibration = pool_calibration([scores.calibration for scores, _ in parts])
-    return ClassScores(sum(scores.rows for scores, _ in parts), log_loss, auc, calibration)
+    calibration = pool_calibration([scores.calibration for scores, _ in weighted_scores])
+    return ClassScores(sum(scores.rows for scores, _ in weighted_scores), log_loss, auc, calibration)
 
 
 def pool_scores(tasks: Sequence[TaskRecord]) -> tuple[Score, ...]:
-    """Return the errors over all rows of these tasks, which have the same metrics and some weight."""
+    """Return the errors over all rows of these tasks, which must have the same metrics and a positive total weight."""
     weights = [task.weight for task in tasks]
 
     def pool(metric: str, values: Sequence[float | None]) -> float:
@@ -180,10 +188,12 @@ def pool_scores(tasks: Sequence[TaskRecord]) -> tuple[Score, ...]:
             return sqrt(np.average(numbers**2, weights=weights))
         return float(np.average(numbers, weights=weights))
 
-    pooled = []
+    pooled_scores = []
     for scores in zip(*(task.scores for task in tasks), strict=False):
         metric = scores[0].metric
         baselines = [score.alone for score in scores], [score.pooled for score in scores]
-        alone, together = (None if None in values else pool(metric, values) for values in baselines)
-        pooled.append(Score(metric, pool(metric, [score.model for score in scores]), alone, together))
-    return tuple(pooled)
+        alone_error, pooled_model_error = (None if None in values else pool(metric, values) for values in baselines)
+        pooled_scores.append(
+            Score(metric, pool(metric, [score.model for score in scores]), alone_error, pooled_model_error)
+        )
+    return tuple(pooled_scores)

@@ -26,9 +26,9 @@ from dmtl.tasks._count_limit import CountLimit
 __all__ = ["Calibration", "check_level", "conformity_scores", "posterior_bounds", "variance_of_gaps"]
 
 _BLOCK = 2**22
-"""Numbers in the gradients of class probabilities that are held at a time."""
+"""The number of entries of the gradients of class probabilities that are held in memory at a time."""
 _LARGEST_LOG_VARIANCE = 25.0
-"""Beyond this variance of a log rate, the interval of a count is everything that can be observed anyway."""
+"""Beyond this variance of a log rate, the interval of a count covers every realistic value anyway."""
 
 
 def check_level(level: object) -> None:
@@ -38,44 +38,48 @@ def check_level(level: object) -> None:
 
 
 def posterior_bounds(
-    model: Model, design: Mat, exposure: Vec, level: float, unknown: Vec | float = 0.0
+    model: Model, design: Mat, exposure: Vec, level: float, extra_variance: Vec | float = 0.0
 ) -> tuple[Vec, Vec]:
-    """Return the ends (m,) of the interval for each row of ``design`` (m, q), which the model multiplies.
+    """Return the lower and upper ends (m,) of the posterior interval for each row of the ``design`` matrix (m, q).
 
-    The interval holds a new number or count. Of classes it holds a probability: that of the second of two classes, and
-    otherwise that of the predicted class. ``unknown`` (m,) is a further variance of each score.
+    The interval covers a new number or count with the probability ``level``. For a classifier it covers a probability:
+    that of the second of two classes, and otherwise that of the predicted class. ``extra_variance`` (m,) is added to
+    the variance of each score.
+
     Raises ConfigError if the method has given the model no posterior.
     """
     facts = model.facts
-    own = model.own
-    if own is None:
+    posterior = model.own
+    if posterior is None:
         method = f"the method {facts.method}" if facts.method else "the method of this run"
-        conformal = advise("calibration", 0.3, ", or fit with {}") + advise("conformal", True, " and predict with {}")
+        conformal_advice = advise("calibration", 0.3, ", or fit with {}") + advise(
+            "conformal", True, " and predict with {}"
+        )
         raise ConfigError(
             f"{method} gave this model no uncertainty, so it has no interval. Train with the method mixed-model, "
-            f"which 'dmtl fit' chooses where it can" + ("" if facts.classes else conformal) + "."
+            f"which 'dmtl fit' chooses where it can" + ("" if facts.classes else conformal_advice) + "."
         )
-    upper = (1 + level) / 2
+    upper_quantile = (1 + level) / 2
     scores = design @ (model.shares @ model.models).reshape(design.shape[1], -1)
     if facts.classes:
-        log_odds, variance = _log_odds(design, scores, own.covariance)
-        margin = ndtri(upper) * np.sqrt(variance + unknown)
+        log_odds, variance = _log_odds(design, scores, posterior.covariance)
+        margin = ndtri(upper_quantile) * np.sqrt(variance + extra_variance)
         return expit(log_odds - margin), expit(log_odds + margin)
-    variance = variances(design, own.covariance) + unknown
+    variance = variances(design, posterior.covariance) + extra_variance
     if facts.task.get("name") in COUNT_LOSSES:
         log_rates = scores[:, 0]
         if model.count_limits is not None:
             log_rates = np.minimum(log_rates, CountLimit.unpack(model.count_limits[0]).evaluate(design))
-        return _count_bounds(log_rates + np.log(exposure), variance, max(own.noise - 1, 0.0), upper)
+        return _count_bounds(log_rates + np.log(exposure), variance, max(posterior.noise - 1, 0.0), upper_quantile)
     centre = facts.level + facts.unit * scores[:, 0]
-    margin = facts.unit * stdtrit(own.freedom, upper) * np.sqrt(variance + own.noise)
+    margin = facts.unit * stdtrit(posterior.freedom, upper_quantile) * np.sqrt(variance + posterior.noise)
     return centre - margin, centre + margin
 
 
 def variance_of_gaps(model: Model, rows: Mat, notes: list[str]) -> Vec | float:
-    """Return how much each score varies with the values that ``rows`` (m, p) lack, if the columns are independent.
+    """Return the variance that the missing values of ``rows`` (m, p) add to each score, for independent columns.
 
-    Where that is not known it is 0, and ``notes`` say so.
+    It cannot be computed for mapped features or several scores. The result is then 0, and a note is added to ``notes``.
     """
     facts = model.facts
     if not np.isnan(entries(rows)).any():
@@ -89,81 +93,90 @@ def variance_of_gaps(model: Model, rows: Mat, notes: list[str]) -> Vec | float:
         effects = slopes[features]
         shares = model.mean[features]
         if len(features) == 1:
-            spread = float(effects[0] * model.deviation[features[0]]) ** 2
+            column_variance = float(effects[0] * model.deviation[features[0]]) ** 2
         else:
-            spread = float(np.cov(effects, aweights=shares if shares.sum() > 0 else None, ddof=0))
-        variance += spread * np.isnan(dense(rows[:, features[:1]], "an interval")[:, 0])
+            column_variance = float(np.cov(effects, aweights=shares if shares.sum() > 0 else None, ddof=0))
+        variance += column_variance * np.isnan(dense(rows[:, features[:1]], "an interval")[:, 0])
     return variance
 
 
 def _log_odds(design: Mat, scores: Mat, covariance: Mat) -> tuple[Vec, Vec]:
-    """Return the log odds of one class in each row, and their variance by the delta method."""
-    count, classes = scores.shape
-    if classes == 1:
+    """Return the log odds of one class in each row, and their variance by the delta method.
+
+    The class is the second of two classes, and otherwise the predicted class.
+    """
+    row_count, score_count = scores.shape
+    if score_count == 1:
         return scores[:, 0], variances(design, covariance)
-    chosen = np.eye(classes, dtype=bool)[scores.argmax(axis=1) if classes > 2 else np.ones(count, np.int64)]
-    others = np.where(chosen, -np.inf, scores)
-    slopes = chosen - softmax(others, axis=1)
-    variance = np.empty(count)
-    step = max(1, _BLOCK // len(covariance))
-    for start in range(0, count, step):
-        rows = slice(start, start + step)
+    is_target_class = np.eye(score_count, dtype=bool)[
+        scores.argmax(axis=1) if score_count > 2 else np.ones(row_count, np.int64)
+    ]
+    other_scores = np.where(is_target_class, -np.inf, scores)
+    slopes = is_target_class - softmax(other_scores, axis=1)
+    variance = np.empty(row_count)
+    block_rows = max(1, _BLOCK // len(covariance))
+    for start in range(0, row_count, block_rows):
+        rows = slice(start, start + block_rows)
         gradients = design[rows, :, None] * slopes[rows, None, :]
         variance[rows] = variances(gradients.reshape(-1, len(covariance)), covariance)
-    return scores[chosen] - logsumexp(others, axis=1), variance
+    return scores[is_target_class] - logsumexp(other_scores, axis=1), variance
 
 
 def _count_bounds(log_mean: Vec, log_variance: Vec, dispersion: float, upper: float) -> tuple[Vec, Vec]:
-    """Return quantiles of the negative binomial law with the two moments of a count whose mean is lognormal."""
+    """Return the ends of an interval for a count whose mean is lognormal.
+
+    They are quantiles of the negative binomial distribution with the same first two moments.
+    """
     from scipy.stats import lognorm, nbinom
 
     log_variance = np.clip(log_variance, 1e-9, _LARGEST_LOG_VARIANCE)
     shape = 1 / np.expm1(log_variance + np.log1p(dispersion))
-    success = expit(np.log(shape) - log_mean - log_variance / 2)
-    low = nbinom.ppf(1 - upper, shape, success)
-    # Dispersed counts are often 0, and what an interval cannot leave out below it leaves out above.
-    unused = 1 - upper - nbinom.cdf(low - 1, shape, success) if dispersion else 0.0
-    high = nbinom.ppf(upper - unused, shape, success)
-    # Once the mean varies by more than its size, this law piles up at 0, which the lognormal one does not.
-    of_mean = np.floor(lognorm.ppf(upper - unused, np.sqrt(log_variance), scale=np.exp(log_mean)))
-    return low, np.where(log_variance > np.log(2), np.fmax(high, of_mean), high)
+    success_probability = expit(np.log(shape) - log_mean - log_variance / 2)
+    low = nbinom.ppf(1 - upper, shape, success_probability)
+    # Overdispersed counts are often 0. The probability that the lower tail cannot use goes to the upper tail.
+    unused_tail = 1 - upper - nbinom.cdf(low - 1, shape, success_probability) if dispersion else 0.0
+    high = nbinom.ppf(upper - unused_tail, shape, success_probability)
+    # Once the mean varies by more than its size, the negative binomial piles up at 0, unlike the lognormal.
+    lognormal_high = np.floor(lognorm.ppf(upper - unused_tail, np.sqrt(log_variance), scale=np.exp(log_mean)))
+    return low, np.where(log_variance > np.log(2), np.fmax(high, lognormal_high), high)
 
 
-def conformity_scores(targets: Vec, predictions: Vec, counts: bool) -> Vec:
-    """Return how far targets are from their predictions; of ``counts`` on the scale of square roots."""
-    scores: Vec = np.abs(np.sqrt(targets) - np.sqrt(predictions) if counts else targets - predictions)
+def conformity_scores(targets: Vec, predictions: Vec, has_counts: bool) -> Vec:
+    """Return the absolute errors of the predictions. Those of counts are taken on the scale of square roots."""
+    scores: Vec = np.abs(np.sqrt(targets) - np.sqrt(predictions) if has_counts else targets - predictions)
     return scores
 
 
 class Calibration:
-    """Split conformal intervals of one level, from the rows that each task has kept out of the fit."""
+    """Split conformal intervals at one coverage level, from the rows that each task has kept out of the fit."""
 
     def __init__(self, models: Mapping[str, Model], record: FitRecord, level: float) -> None:
-        """Raise ConfigError if the tasks of the folder have too few calibration rows between them."""
+        """Raise ConfigError if the tasks of the folder have too few calibration rows, even when these are pooled."""
         self._level = level
         self._counts = next(iter(models.values())).facts.task.get("name") in COUNT_LOSSES
         self._least = ceil(round(level / (1 - level), 9))
         self._scores = {name: record.tasks[name].calibration if name in record.tasks else () for name in models}
-        informed = best_informed(models)
-        flagged = set(compress(informed[1].names, informed[1].flags)) if informed else set()
-        sound = [name for name, model in models.items() if not (model.facts.byzantine or name in flagged)]
-        lent = [self._scores[name] for name in sound if self._scores[name]]
-        self._pooled = np.array([score for scores in lent for score in scores])
-        sizes = np.array([*map(len, lent)], np.int64)
-        # No task lends more weight than the median one, whatever number of rows it has.
-        most_rows = np.median(sizes) if lent and record.counts_sites else np.inf
-        self._weights = np.minimum(most_rows / sizes, 1.0).repeat(sizes)
+        largest_fit = best_informed(models)
+        flagged_names = set(compress(largest_fit[1].names, largest_fit[1].flags)) if largest_fit else set()
+        trusted_names = [name for name, model in models.items() if not (model.facts.byzantine or name in flagged_names)]
+        trusted_scores = [self._scores[name] for name in trusted_names if self._scores[name]]
+        self._pooled = np.array([score for scores in trusted_scores for score in scores])
+        sizes = np.array([*map(len, trusted_scores)], np.int64)
+        # No task has more weight in the pooled scores than the median task, however many rows it has.
+        max_task_weight = np.median(sizes) if trusted_scores and record.counts_sites else np.inf
+        self._weights = np.minimum(max_task_weight / sizes, 1.0).repeat(sizes)
         self._borrowing = list[str]()
-        if (most := max(len(self._pooled), *map(len, self._scores.values()))) < self._least:
-            advice = advise("calibration", None, "a larger {}") if most else advise("calibration", 0.3)
+        if (available_rows := max(len(self._pooled), *map(len, self._scores.values()))) < self._least:
+            advice = advise("calibration", None, "a larger {}") if available_rows else advise("calibration", 0.3)
             raise ConfigError(
-                f"a conformal interval of {level:g} needs {self._least} calibration rows, and this folder has {most}. "
+                f"a conformal interval of {level:g} needs {self._least} calibration rows, "
+                f"and this folder has {available_rows}. "
                 "Fit with " + advice + advise("conformal", True, ", or leave out {}.")
             )
 
     @property
     def notes(self) -> list[str]:
-        """Sentences on the intervals that ``bounds`` has returned."""
+        """A note on the tasks whose intervals from ``bounds`` have used the pooled calibration rows, if any."""
         if not self._borrowing:
             return []
         return [
@@ -173,9 +186,10 @@ class Calibration:
 
     @cached_property
     def _pooled_margin(self) -> float:
+        """The half-width of the interval, as a weighted quantile of the pooled conformity scores."""
         order = np.argsort(self._pooled)
-        below = np.cumsum(self._weights[order])
-        index = np.searchsorted(below.round(9), round(self._level * (below[-1] + 1), 9))
+        cumulative_weights = np.cumsum(self._weights[order])
+        index = np.searchsorted(cumulative_weights.round(9), round(self._level * (cumulative_weights[-1] + 1), 9))
         return float(self._pooled[order[min(index, len(order) - 1)]])
 
     def bounds(self, task: str, predictions: Vec) -> tuple[Vec, Vec]:

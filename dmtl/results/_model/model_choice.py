@@ -1,4 +1,4 @@
-"""Which model answers for a task: its own, one that all tasks share, or that of the population."""
+"""Choosing the model that predicts for a task: its own, one that all tasks share, or that of the population."""
 
 from __future__ import annotations
 
@@ -16,15 +16,17 @@ from dmtl.experiment.saved_models import Model
 __all__ = ["ModelChoice", "list_names", "trains_one_model"]
 
 _EQUAL = 1e-3
-"""Relative distance up to which the models of all tasks count as one common model."""
+"""The relative distance up to which the models of all tasks count as one common model."""
 _AVERAGING = (
     *("fedavg-gossip", "fednova-gossip", "fedprox-gossip", "gt-adam"),
     *("local-gossip", "local-tracking", "scaffold-gossip"),
 )
-"""The methods of local steps that end with one model."""
+"""The methods with local steps whose ranks all end with the same model."""
 
 
 class _Fallback(NamedTuple):
+    """A model for tasks without their own, and a phrase for messages that says where it comes from."""
+
     model: Model
     origin: str
 
@@ -32,24 +34,24 @@ class _Fallback(NamedTuple):
 @cache
 def trains_one_model(method: str, private_layers: str) -> bool:
     """Return whether all ranks of a built-in method aim at the same model."""
-    shared = method in _AVERAGING or family_of("algorithm", method) in ("one model", "task weights")
-    return shared and not private_layers
+    is_model_shared = method in _AVERAGING or family_of("algorithm", method) in ("one model", "task weights")
+    return is_model_shared and not private_layers
 
 
-def list_names(names: Iterable[str], most: int = 10) -> str:
-    """Return the first names, and how many more there are."""
-    return visible(list_some([*names], most))
+def list_names(names: Iterable[str], max_names: int = 10) -> str:
+    """Return a text with the first ``max_names`` names, and the number of the remaining ones."""
+    return visible(list_some([*names], max_names))
 
 
 class ModelChoice:
-    """The models of one folder, which may hold only some tasks of its run."""
+    """Chooses the model for a task among those of one folder, which may hold only some tasks of its run."""
 
     def __init__(self, models: Mapping[str, Model]) -> None:
         self.models = models
         self._facts = next(iter(models.values())).facts
 
     def choose(self, task: str) -> Model:
-        """Return the model for a task, or for rows that name none; raise ConfigError if there is none."""
+        """Return the model for a task, or for rows without a task name. Raise ConfigError if there is no such model."""
         models = self.models
         if task in models:
             return models[task]
@@ -64,9 +66,10 @@ class ModelChoice:
         if self._common:
             return self._common
         if not task:
-            column = f" Or give the rows a column {self._facts.by!r}." if self._facts.target else ""
+            column_advice = f" Or give the rows a column {self._facts.by!r}." if self._facts.target else ""
             raise ConfigError(
-                f"each of the {len(models)} tasks has its own model. Name one of them: {list_names(models)}.{column}"
+                f"each of the {len(models)} tasks has its own model. "
+                f"Name one of them: {list_names(models)}.{column_advice}"
             )
         if self._typical:
             return self._typical.model
@@ -76,7 +79,7 @@ class ModelChoice:
 
     @cached_property
     def names(self) -> tuple[str, ...]:
-        """The tasks of the run that are known here; none if the run had a single task, whose model serves for all."""
+        """The names of the run's tasks that this folder knows, or none if the run's single model serves every task."""
         return () if self._facts.ranks == 1 else tuple({*self.models, *self._tasks_of_run})
 
     def is_elsewhere(self, task: str) -> bool:
@@ -84,53 +87,60 @@ class ModelChoice:
         return task not in self.models and task in self._tasks_of_run
 
     def describe_new(self, tasks: Iterable[str]) -> list[str]:
-        """Return a note if some of these tasks, all of which get a model, get that of the population."""
-        new = [task for task in tasks if task and task not in self.models]
-        if not new or self._facts.ranks == 1:
+        """Return a note on those of ``tasks`` that have no model of their own and are predicted by a fallback model."""
+        new_tasks = [task for task in tasks if task and task not in self.models]
+        if not new_tasks or self._facts.ranks == 1:
             return []
         fallback = self._population or (None if self._common else self._typical)
         if self._lacks_names and (fallback or not self._facts.one_model):
             origin = fallback.origin if fallback else "the mean of the models here"
             return [
-                f"tasks without a model here are predicted by {origin}: {list_names(new, 5)}. {self._describe_part()}"
+                f"tasks without a model here are predicted by {origin}: {list_names(new_tasks, 5)}. "
+                f"{self._describe_part()}"
             ]
         if not fallback:
             return []
-        return [f"tasks that were not in the run are predicted by {fallback.origin}: {list_names(new, 5)}"]
+        return [f"tasks that were not in the run are predicted by {fallback.origin}: {list_names(new_tasks, 5)}"]
 
     @property
     def _lacks_names(self) -> bool:
-        """Whether a task of another host cannot be told from a new one."""
+        """Whether some task names of the run are unknown here, so that a task of another host looks like a new task."""
         return max(len(self.models), len(self._tasks_of_run)) < self._facts.ranks
 
     def _describe_part(self) -> str:
-        from dmtl.results._absent_ranks import COPY_ADVICE  # The ranks of a job need not load it.
+        """Return sentences that say how many of the run's models are in this folder, and how to get the others."""
+        from dmtl.results._absent_ranks import COPY_ADVICE  # Training need not load this module.
 
         return f"Only {len(self.models):,} of the run's {self._facts.ranks:,} models are here. For all, {COPY_ADVICE}."
 
     @cached_property
     def _tasks_of_run(self) -> frozenset[str]:
+        """The names of the tasks in the stored population, or an empty set if no model has a population."""
         from dmtl.results._model.new_tasks import best_informed
 
-        informed = best_informed(self.models)
-        return frozenset(informed[1].names if informed else ())
+        model_and_population = best_informed(self.models)
+        return frozenset(model_and_population[1].names if model_and_population else ())
 
     @property
     def _has_one_target(self) -> bool:
-        """Whether tasks are alike but for their rows; with several targets no model is typical."""
+        """Whether all tasks predict the same target column. With several targets, no model is typical of the others."""
         return not (self._facts.schema and len(self._facts.schema.targets) > 1)
 
     @cached_property
     def _population(self) -> _Fallback | None:
+        """The population model for new tasks, or None if the run has no population or several targets."""
         from dmtl.results._model.new_tasks import best_informed, population_model
 
-        informed = best_informed(self.models)
-        if not (informed and self._has_one_target):
+        model_and_population = best_informed(self.models)
+        if not (model_and_population and self._has_one_target):
             return None
-        return _Fallback(self._for_any_task(population_model(*informed)), "the population model, which is less certain")
+        return _Fallback(
+            self._for_any_task(population_model(*model_and_population)), "the population model, which is less certain"
+        )
 
     @cached_property
     def _typical(self) -> _Fallback | None:
+        """The median of the honest models for new tasks, or None if the run has no such model."""
         from dmtl.results._model.new_tasks import typical_model
 
         model = typical_model(self.models) if self._has_one_target else None
@@ -138,21 +148,27 @@ class ModelChoice:
 
     @cached_property
     def _common(self) -> Model | None:
-        """The mean of all honest models, if they differ by no more than the ranks' last disagreement."""
+        """The mean of all honest models if they are equal up to a small consensus error, and otherwise None."""
         models = [model for model in self.models.values() if not model.facts.byzantine]
         if not models or len({model.models.shape for model in models}) > 1:
             return None
-        if len(models) == 1:  # It agrees with itself, which says nothing about the models of other sites.
+        if len(models) == 1:  # A single model says nothing about the models of other sites.
             return self._for_any_task(models[0]) if self._facts.one_model or self._facts.ranks == 1 else None
-        stacked = np.array([model.models for model in models])
-        scales = np.array([[*each.mean, *each.deviation, each.facts.level, each.facts.unit] for each in models])
-        mean = stacked.mean(axis=0)
-        differ = np.abs(stacked - mean).max() > _EQUAL * max(np.abs(mean).max(), np.finfo(np.float64).tiny)
-        if differ or np.ptp(scales, axis=0).any():
+        parameters = np.array([model.models for model in models])
+        scales = np.array(
+            [
+                [*task_model.mean, *task_model.deviation, task_model.facts.level, task_model.facts.unit]
+                for task_model in models
+            ]
+        )
+        mean = parameters.mean(axis=0)
+        has_differences = np.abs(parameters - mean).max() > _EQUAL * max(np.abs(mean).max(), np.finfo(np.float64).tiny)
+        if has_differences or np.ptp(scales, axis=0).any():
             return None
         return self._for_any_task(models[0]._replace(models=mean, own=None))
 
     def _for_any_task(self, model: Model) -> Model:
-        from dmtl.results._model._count_limits import share_count_limits  # A rank that trains need not load it.
+        """Return the model with the pooled count limits of this folder's models, so that it suits any task."""
+        from dmtl.results._model._count_limits import share_count_limits  # Training need not load it.
 
         return share_count_limits(model, self.models.values())

@@ -1,4 +1,7 @@
-"""The trained model of one rank, with all that a prediction needs; see ``experiment.saved_models``."""
+"""Building and serialising the trained model of one rank, with everything that a prediction needs.
+
+See also ``experiment.saved_models``.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ __all__ = ["model_of", "pack_arrays", "pack_model", "pack_predictors"]
 
 
 def model_of(plan: Plan, node: Node, state: NodeState) -> Model | None:
-    """Return a rank's model; None if each rank's features are shifted in a way that new rows are not."""
+    """Return the trained model of a rank, or None if the run shifts each rank's features, which new rows are not."""
     if plan.config.shift:
         return None
     models, shares = node.algorithm.predictors(state.model)
@@ -42,20 +45,24 @@ def model_of(plan: Plan, node: Node, state: NodeState) -> Model | None:
     return _describe_model(plan, node, models, shares, inference, node.algorithm._get_caution(state.model))
 
 
-def pack_model(plan: Plan, node: Node, state: NodeState, described: Model | None = None) -> bytes:
-    """Return a rank's model, which may be ``described`` already, as a file; empty where it has none."""
-    model = described or model_of(plan, node, state)
+def pack_model(plan: Plan, node: Node, state: NodeState, extracted_model: Model | None = None) -> bytes:
+    """Return the content of a rank's model file, or empty bytes if the rank has no model.
+
+    ``extracted_model`` is the result of ``model_of``, if the caller has it already.
+    """
+    model = extracted_model or model_of(plan, node, state)
     return _pack(model, node) if model else b""
 
 
 def pack_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inference: Inference | None = None) -> bytes:
-    """Return the file of a rank that predicts by ``models`` (k, d), with these ``shares`` (k,)."""
+    """Return the content of the model file of a rank that mixes ``models`` (k, d) with the weights ``shares`` (k,)."""
     return _pack(_describe_model(plan, node, models, shares, inference, Caution.UNSTATED), node)
 
 
 def _describe_model(
     plan: Plan, node: Node, models: Mat, shares: Vec, inference: Inference | None, caution: Caution
 ) -> Model:
+    """Return the ``Model`` of a rank, which adds the run's facts, scaling and posterior to the parameters."""
     rank = node.view.rank
     config = plan.config
     layers = node.task.layers
@@ -92,13 +99,24 @@ def _describe_model(
         image_shape=plan.pool.image_shape,
         pixel_bounds=plan.pool.pixel_bounds,
     )
-    own, population = _split_inference(plan, rank, inference, len(models[0]))
-    complete = _split_inference(plan, rank, inference and inference.complete, len(models[0]))
+    own_posterior, population = _split_inference(plan, rank, inference, len(models[0]))
+    complete_inference = _split_inference(plan, rank, inference and inference.complete, len(models[0]))
     statistics = np.array([node.task.statistics(model) for model in models])
     dictionary = data.agree_on_dictionary()
     marginals = dictionary.marginals if dictionary else None
     shares = np.asarray(shares, np.float64)
-    model = Model(facts, np.asarray(models), shares, *scale, filling, statistics, own, population, marginals, *complete)
+    model = Model(
+        facts,
+        np.asarray(models),
+        shares,
+        *scale,
+        filling,
+        statistics,
+        own_posterior,
+        population,
+        marginals,
+        *complete_inference,
+    )
     if is_instance_of(node.task, "dmtl.tasks._poisson:PoissonTask"):
         from dmtl.results._model._count_limits import record_count_limits  # Other runs need not load it.
 
@@ -111,24 +129,29 @@ def _describe_model(
 def _split_inference(
     plan: Plan, rank: int, inference: Inference | None, size: int
 ) -> tuple[OwnPosterior | None, Population | None]:
-    """Return what an inference says about the rank's own model of ``size`` parameters, and about all tasks."""
+    """Split an inference into the posterior of the rank's own model, of ``size`` parameters, and the population."""
     if inference is None:
         return None, None
     index = int(inference.ranks.searchsorted(rank))
     verdict = verdict_at(inference, index) if rank in inference.ranks[index : index + 1].tolist() else None
-    own = compress_own(OwnPosterior(inference.own_covariance, inference.own_noise, inference.own_freedom, verdict))
-    own = own._replace(model=inference.own_model)
+    own_posterior = compress_own(
+        OwnPosterior(inference.own_covariance, inference.own_noise, inference.own_freedom, verdict)
+    )
+    own_posterior = own_posterior._replace(model=inference.own_model)
     if not len(inference.effects):
-        return own, None
-    return own, read_population(population_arrays(inference), size, [*map(plan.label, inference.ranks.tolist())])
+        return own_posterior, None
+    return own_posterior, read_population(
+        population_arrays(inference), size, [*map(plan.label, inference.ranks.tolist())]
+    )
 
 
 def _pack(model: Model, node: Node) -> bytes:
+    """Return the content of a model's file, with its parameters divided into the layers of the node's task."""
     return pack_arrays(model, {name: node.task.layers[name].where for name in model.facts.layers})
 
 
-def pack_arrays(model: Model, places: Mapping[str, slice]) -> bytes:
-    """Return the file of a model, whose named layers have these ``places`` among its parameters."""
+def pack_arrays(model: Model, layer_slices: Mapping[str, slice]) -> bytes:
+    """Return the content of a model's file. ``layer_slices`` locates each named layer among the parameters."""
     arrays = {"shares": model.shares, "mean": model.mean, "deviation": model.deviation}
     metadata = {"dmtl": msgspec.json.encode(model.facts).decode(), "dmtl.format": str(FORMAT)}
     if model.filling is not None:
@@ -139,18 +162,18 @@ def pack_arrays(model: Model, places: Mapping[str, slice]) -> bytes:
         arrays["training_moments"] = model.training_moments
     if model.count_limits is not None:
         arrays["count_limits"] = model.count_limits
-    layers = {f".{name}": where for name, where in places.items()} or {"": slice(None)}
-    for number, parameters in enumerate(model.models):
-        arrays |= {f"model.{number}{name}": parameters[where] for name, where in layers.items()}
+    layers = {f".{name}": layer_slice for name, layer_slice in layer_slices.items()} or {"": slice(None)}
+    for model_index, parameters in enumerate(model.models):
+        arrays |= {f"model.{model_index}{name}": parameters[layer_slice] for name, layer_slice in layers.items()}
         if model.statistics.size:
-            arrays[f"statistics.{number}"] = model.statistics[number]
+            arrays[f"statistics.{model_index}"] = model.statistics[model_index]
     if model.own:
         arrays |= own_arrays(model.own)
     if model.population:
         arrays |= population_arrays(model.population)
         metadata["dmtl.tasks"] = msgspec.json.encode(model.population.names).decode()
-    complete = own_arrays(model.complete_own) if model.complete_own else {}
+    complete_arrays = own_arrays(model.complete_own) if model.complete_own else {}
     if model.complete_population:
-        complete |= population_arrays(model.complete_population)
-    arrays |= {f"complete.{name}": array for name, array in complete.items()}
+        complete_arrays |= population_arrays(model.complete_population)
+    arrays |= {f"complete.{name}": array for name, array in complete_arrays.items()}
     return pack_tensors(arrays, metadata)

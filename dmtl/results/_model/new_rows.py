@@ -1,4 +1,4 @@
-"""New rows as the features of a trained model: they are read by the schema of its run, and decide nothing."""
+"""Converting new rows to the features of a trained model, by the schema of its run, which they never change."""
 
 from __future__ import annotations
 
@@ -42,22 +42,22 @@ __all__ = [
 
 
 class NewRows(NamedTuple):
-    """Rows that are ready for the models."""
+    """New rows that are encoded as features and assigned to tasks, ready for prediction."""
 
     features: Mat
-    """(m, p) In the units of the data."""
+    """The features (m, p), in the units of the data."""
     tasks: Mapping[str, NDArray[np.int64]]
-    """The numbers of the rows of each task; a row may be in none."""
+    """The indices of the rows of each task. A row may belong to no task."""
     exposure: Vec | None
-    """(m,) None where the run had no exposure."""
+    """The exposure (m,) of each row, or None if the run had no exposure."""
     describe_row: Callable[[int], str]
     notes: Sequence[str] = ()
     offset: Vec | float = 0.0
-    """(m,) What a formula adds to each predicted number."""
+    """The offset (m,) that the run's formula adds to each predicted number."""
 
 
 def file_spec(data: str) -> Spec:
-    """Return the spec of a file or folder, whose path settings may follow as in ``rows.csv,decimal=comma``."""
+    """Return the data spec of a file or folder. Settings may follow the path, as in ``rows.csv,decimal=comma``."""
     if Path(data).expanduser().exists():
         return {"name": "file", "path": data}
     spec = parse(data if data.startswith("file:") else f"file:{data}", "--data")
@@ -65,27 +65,28 @@ def file_spec(data: str) -> Spec:
 
 
 def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> NewRows:
-    """Return the rows of a frame or an array; raise ConfigError where they do not fit the run.
+    """Return a frame or an array as new rows for the run's models. Raise ConfigError if they do not fit the run.
 
-    They are those of ``task``, or else of the tasks in the frame's column, unless there are no ``known_tasks``.
+    All rows belong to ``task`` if it is given. Otherwise the frame's column of tasks assigns them, unless
+    ``known_tasks`` is empty.
     """
     notes = list[str]()
     tasks = None
     table = None
     task = name_task(facts, task)
-    how = reading_for(facts, Reading(site=task))
+    options = reading_for(facts, Reading(site=task))
     is_frame = hasattr(x, "columns")
     if is_frame:
         frame = to_pandas(x)
         x, names, notes = frame_rows(facts, frame, task)
         if known_tasks and not task and names is not None:
-            exact = how.is_exact(how.task)
-            tasks = rows_by_task(names if exact else respell_tasks(known_tasks, names))
-        elif known_tasks and not task and how.task in frame.columns:
+            is_exact = options.is_exact(options.task)
+            tasks = rows_by_task(names if is_exact else respell_tasks(known_tasks, names))
+        elif known_tasks and not task and options.task in frame.columns:
             # This raises the error for the row that has no task.
-            names_in(frame_table("the frame", frame[[how.task]], how), how.task)
-        if how.exposure or (facts.schema and facts.schema.formula):
-            table = recode_for_model(frame_table("the frame", frame, how), how)
+            names_in(frame_table("the frame", frame[[options.task]], options), options.task)
+        if options.exposure or (facts.schema and facts.schema.formula):
+            table = recode_for_model(frame_table("the frame", frame, options), options)
     x = _flatten_images(facts, x, notes)
     try:
         rows: Any = compressed(x).astype(np.float64) if hasattr(x, "tocsr") else np.asarray(x, np.float64)
@@ -94,15 +95,15 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
     if rows.ndim != 2 or rows.shape[1] != facts.columns:
         raise ConfigError(f"the rows have shape {rows.shape}. Give (m, {facts.columns}), a column a feature.")
     if not is_frame and isinstance(rows, np.ndarray) and facts.schema and facts.schema.by_codes:
-        rows = _blank_gaps(rows, facts.schema, how)
-    exposure = exposure_of(table, how, rows.shape[0], notes)
+        rows = _blank_gaps(rows, facts.schema, options)
+    exposure = exposure_of(table, options, rows.shape[0], notes)
     tasks = {task: np.arange(rows.shape[0])} if tasks is None else tasks
     new_rows = NewRows(rows, tasks, exposure, lambda row: f"row {row + 1}", notes)
-    return with_offset(facts, new_rows, [] if table is None else [table], how)
+    return with_offset(facts, new_rows, [] if table is None else [table], options)
 
 
 def _flatten_images(facts: Facts, x: Any, notes: list[str]) -> Any:
-    """Return images as rows on the scale that the run has read them in, and any other features as they are."""
+    """Return images as rows, on the pixel scale of the training images. Other features are returned unchanged."""
     image_format = get_image_format(facts)
     if image_format is None or hasattr(x, "tocsr"):
         return x
@@ -114,43 +115,48 @@ def _flatten_images(facts: Facts, x: Any, notes: list[str]) -> Any:
     return image_format.convert(images, notes)
 
 
-def _blank_gaps(rows: Mat, schema: Schema, how: Reading) -> Mat:
-    """Return an array of features with NaN for the codes that were gaps in the run."""
-    if schema.width or not (how.gaps or schema.codebooks):
-        return without_gaps(rows, how)
-    plain = {*schema.list_plain_numbers()}
-    indices = {name: term.start for name, term in schema.locate_terms().items() if term and term.start in plain}
+def _blank_gaps(rows: Mat, schema: Schema, options: Reading) -> Mat:
+    """Return an array of features with NaN in place of the codes that meant a missing value in the run."""
+    if schema.width or not (options.gaps or schema.codebooks):
+        return without_gaps(rows, options)
+    numeric_features = {*schema.list_plain_numbers()}
+    indices = {
+        name: term.start for name, term in schema.locate_terms().items() if term and term.start in numeric_features
+    }
     table = Table("the array", "column", {name: rows[:, index] for name, index in indices.items()})
-    blanked = rows.copy()
-    for name, column in recode_for_model(table, how).columns.items():
-        blanked[:, indices[name]] = without_gaps(column, how)
-    return blanked
+    cleaned_rows = rows.copy()
+    for name, column in recode_for_model(table, options).columns.items():
+        cleaned_rows[:, indices[name]] = without_gaps(column, options)
+    return cleaned_rows
 
 
-def with_offset(facts: Facts, rows: NewRows, tables: Sequence[Table], how: Reading) -> NewRows:
-    """Return the rows with the offset of the run's formula, from their ``tables``; NaN where a cell is missing."""
+def with_offset(facts: Facts, rows: NewRows, tables: Sequence[Table], options: Reading) -> NewRows:
+    """Return the rows with the offset of the run's formula, evaluated on ``tables``. A missing cell gives NaN."""
     schema = facts.schema
     if not (schema and schema.formula and (offset := schema.formula.offset)):
         return rows
     if not tables or tables[0].unit == "array":
         raise ConfigError(f"the run's formula has the offset {offset!r}, which needs named columns. Give a table.")
-    cells = [read_cells(with_marks(table, schema, how), schema, how, []) for table in tables]
-    values = np.concatenate([one.evaluate(offset, schema.formula.learnt)[:, 0] for one in cells])
+    cells = [read_cells(with_marks(table, schema, options), schema, options, []) for table in tables]
+    values = np.concatenate([table_cells.evaluate(offset, schema.formula.learnt)[:, 0] for table_cells in cells])
     if not schema.formula.offset_is_exposure:
         return rows._replace(offset=values)
     return rows._replace(exposure=np.exp(values) * (1.0 if rows.exposure is None else rows.exposure))
 
 
-def exposure_of(table: Table | None, how: Reading, count: int, notes: list[str]) -> Vec | None:
-    """Return the exposure of ``count`` rows; 1, with a note, where they lack that column. None if the run had none."""
-    if not how.exposure:
+def exposure_of(table: Table | None, options: Reading, row_count: int, notes: list[str]) -> Vec | None:
+    """Return the exposure of ``row_count`` rows, or None if the run had no exposure.
+
+    If the table lacks that column, the exposure is 1 and a note is added to ``notes``.
+    """
+    if not options.exposure:
         return None
-    if table is not None and how.exposure in table.columns:
-        return read_exposure(table, how.exposure, how)
-    note = f"the rows have no column {how.exposure!r}, so the predictions are rates: counts for an exposure of 1"
+    if table is not None and options.exposure in table.columns:
+        return read_exposure(table, options.exposure, options)
+    note = f"the rows have no column {options.exposure!r}, so the predictions are rates: counts for an exposure of 1"
     if note not in notes:
         notes.append(note)
-    return np.ones(count)
+    return np.ones(row_count)
 
 
 def name_task(facts: Facts, task: str) -> str:
@@ -159,22 +165,22 @@ def name_task(facts: Facts, task: str) -> str:
     return task if task in labels.values() else labels.get(task, task)
 
 
-def respell_tasks(known: Sequence[str], tasks: Text) -> Text:
-    """Return the tasks of rows in the spelling of the run, which a spreadsheet or a hand may have changed."""
+def respell_tasks(known_tasks: Sequence[str], tasks: Text) -> Text:
+    """Return the task names of rows as the run spelt them, since a spreadsheet or a person may have changed them."""
     spellings = dict[str, list[str]]()
-    for name in known:
+    for name in known_tasks:
         spellings.setdefault(task_key(name), []).append(name)
-    return tasks.mapped(lambda name: same[0] if len(same := spellings.get(task_key(name), [])) == 1 else name)
+    return tasks.mapped(lambda name: matches[0] if len(matches := spellings.get(task_key(name), [])) == 1 else name)
 
 
-def reading_for(facts: Facts, given: Reading) -> Reading:
-    """Return how new rows are read: as the run read its own, with the ``given`` settings of their file."""
+def reading_for(facts: Facts, file_options: Reading) -> Reading:
+    """Return the options for reading new rows, which combine the run's schema with the ``file_options``."""
     schema = facts.schema or Schema()
     # A run on files that has stored no schema is of format 1 or 2.
     rules = FormerRules() if facts.schema is None and facts.target else Rules()
     columns = schema.columns or tuple(dict.fromkeys(name.partition("=")[0] for name in facts.features))
-    return follow_schema(given, schema)._replace(
-        task=given.task if given.task != Reading().task else rules.clean(facts.by),
+    return follow_schema(file_options, schema)._replace(
+        task=file_options.task if file_options.task != Reading().task else rules.clean(facts.by),
         targets=schema.targets,
         group="",
         test="",
@@ -182,7 +188,7 @@ def reading_for(facts: Facts, given: Reading) -> Reading:
         exposure=schema.exposure,
         drop=(),
         text=schema.text,
-        header="none" if schema.numbered and given.header == "auto" else given.header,
+        header="none" if schema.numbered and file_options.header == "auto" else file_options.header,
         onehot=True,
         fill=True,
         rules=rules,
@@ -191,15 +197,15 @@ def reading_for(facts: Facts, given: Reading) -> Reading:
     )
 
 
-def rows_of(facts: Facts, table: Table, how: Reading, notes: list[str]) -> Mat:
-    """Return the features (m, p) of a table; raise ConfigError where it does not fit, and add to ``notes``."""
+def rows_of(facts: Facts, table: Table, options: Reading, notes: list[str]) -> Mat:
+    """Return the features (m, p) of a table, and add to ``notes``. Raise ConfigError if it does not fit the run."""
     schema = facts.schema or _infer_schema(facts, table)
     if table.unit == "array":
         images = {
             name: _flatten_images(facts, table.columns[name], notes) for name in ("x", "X") if name in table.columns
         }
         table = table._replace(columns={**table.columns, **images})
-        return features(table, Schema(width=facts.columns), how, notes)
+        return features(table, Schema(width=facts.columns), options, notes)
     if not (facts.columns or schema.columns):
         return np.zeros((max(map(len, table.columns.values()), default=0), 0))
     if not schema.columns:
@@ -208,13 +214,18 @@ def rows_of(facts: Facts, table: Table, how: Reading, notes: list[str]) -> Mat:
         table.get(name, "")
     if schema.numbered and table.numbered:
         _check_numbered(table, schema)
-    if how.former:
-        return features(with_guessed_types([table], how._replace(names=(*schema.categories,)))[0], schema, how, notes)
-    return features(with_marks(table, schema, how), schema, how, notes)
+    if options.former:
+        return features(
+            with_guessed_types([table], options._replace(names=(*schema.categories,)))[0], schema, options, notes
+        )
+    return features(with_marks(table, schema, options), schema, options, notes)
 
 
 def _check_numbered(table: Table, schema: Schema) -> None:
-    """Raise ConfigError if columns without names may have moved: only those behind the features may be missing."""
+    """Raise ConfigError if the columns of a table without a header may be at other positions than in the run.
+
+    Only columns after the features may be missing.
+    """
     count = len(table.columns)
     if count != schema.numbered and any(name.isdecimal() and int(name) <= count for name in schema.targets):
         raise ConfigError(
@@ -224,11 +235,13 @@ def _check_numbered(table: Table, schema: Schema) -> None:
 
 
 def _infer_schema(facts: Facts, table: Table) -> Schema:
-    """Return the schema that the names of the features imply: ward=inner is a category of the column ward."""
+    """Return the schema that the feature names imply. For example, ``ward=inner`` is a level of the column ``ward``."""
     categories = dict[str, list[str]]()
     for name in facts.features if table.unit == "column" else ():
-        starts = (name[:index] for index, letter in enumerate(name) if letter == "=")
-        column = name if name in table.columns else next((one for one in starts if one in table.columns), name)
+        prefixes = (name[:index] for index, letter in enumerate(name) if letter == "=")
+        column = (
+            name if name in table.columns else next((prefix for prefix in prefixes if prefix in table.columns), name)
+        )
         levels = categories.setdefault(column, [])
         if column != name:
             levels.append(name[len(column) + 1 :])
@@ -238,25 +251,27 @@ def _infer_schema(facts: Facts, table: Table) -> Schema:
 def frame_rows(facts: Facts, frame: Any, task: str = "") -> tuple[Any, Text | None, list[str]]:
     """Return the features of a data frame, the task of each row if a column names it, and notes."""
     frame = to_pandas(frame) if hasattr(frame, "to_pandas") else frame
-    how = reading_for(facts, Reading(site=task))
+    options = reading_for(facts, Reading(site=task))
     notes = list[str]()
     has_formula = facts.schema and facts.schema.formula
-    whole = bool(facts.features) and {*facts.features} <= {*frame.columns} and not has_formula
-    # The bundled data sets name their features, and take rows without these names too.
-    unnamed = not (facts.schema or facts.target) and {*facts.features}.isdisjoint(frame.columns)
-    if facts.columns and (not facts.features or unnamed or (not whole and facts.schema and facts.schema.width)):
+    has_all_features = bool(facts.features) and {*facts.features} <= {*frame.columns} and not has_formula
+    # The bundled data sets name their features, but also accept rows without these names.
+    is_unnamed = not (facts.schema or facts.target) and {*facts.features}.isdisjoint(frame.columns)
+    if facts.columns and (
+        not facts.features or is_unnamed or (not has_all_features and facts.schema and facts.schema.width)
+    ):
         return frame, None, notes  # The features have no names, so their order counts.
-    table = recode_for_model(frame_table("the frame", frame, how)._replace(notes=()), how)
+    table = recode_for_model(frame_table("the frame", frame, options)._replace(notes=()), options)
     notes += table.notes
-    if whole and (not facts.schema or facts.schema.categories or facts.schema.width):
+    if has_all_features and (not facts.schema or facts.schema.categories or facts.schema.width):
         rows = frame[list(facts.features)]
     else:
-        rows = rows_of(facts, table, how, notes)
-    having = how.task in table.columns and "" not in table.text(how.task).values
-    return rows, names_in(table, how.task) if having else None, notes
+        rows = rows_of(facts, table, options, notes)
+    has_task_names = options.task in table.columns and "" not in table.text(options.task).values
+    return rows, names_in(table, options.task) if has_task_names else None, notes
 
 
 def rows_by_task(tasks: Text) -> dict[str, NDArray[np.int64]]:
-    """Return the rows of each task, in one pass."""
+    """Return the indices of the rows of each task, which are found in one pass."""
     ends = np.cumsum(np.bincount(tasks.codes, minlength=len(tasks.values)))
     return dict(zip(tasks.values, np.split(np.argsort(tasks.codes, kind="stable"), ends)[:-1], strict=True))

@@ -13,43 +13,48 @@ from dmtl.results._model._extrapolation import use_scale_of_run
 __all__ = ["best_informed", "population_model", "typical_model"]
 
 _MAX_DOF = 1e6
-"""Stands for infinitely many degrees of freedom, where all tasks have the same residual variance."""
+"""The substitute for infinitely many degrees of freedom, which occur if all tasks have the same residual variance."""
 
 
 def best_informed(models: Mapping[str, Model]) -> tuple[Model, Population] | None:
-    """Return the honest model whose population rests on the most tasks, and that population; None if none has one."""
+    """Return the honest model whose population rests on the most tasks, and that population, or None without any."""
     candidates = [(model, model.population) for model in models.values() if model.population]
-    honest = [pair for pair in candidates if not pair[0].facts.byzantine]
-    return max(honest, key=lambda pair: np.count_nonzero(pair[1].rows), default=None)
+    honest_candidates = [pair for pair in candidates if not pair[0].facts.byzantine]
+    return max(honest_candidates, key=lambda pair: np.count_nonzero(pair[1].rows), default=None)
 
 
 def population_model(model: Model, population: Population) -> Model:
-    """Return the model for a task without rows, on the scale of ``model``.
+    """Return the population mean as the model for a task without rows, on the scale of ``model``.
 
-    It is as uncertain as the population mean, and as the tasks are different.
+    Its covariance is the uncertainty of the population mean plus the covariance between tasks.
     """
-    # Satterthwaite's degrees of freedom at a typical row, where only the intercept varies.
-    between = float(population.between[-1, -1])
+    # These are Satterthwaite's degrees of freedom at a typical row, where only the intercept varies.
+    between_variance = float(population.between[-1, -1])
     between_dof = max(int(np.count_nonzero(population.rows)) - 1, 1)
     noise_dof = min(population.noise_freedom, _MAX_DOF)
-    spread = between**2 / between_dof + population.noise**2 / noise_dof
-    dof = (between + population.noise) ** 2 / spread if spread > 0 else between_dof
+    dof_denominator = between_variance**2 / between_dof + population.noise**2 / noise_dof
+    dof = (between_variance + population.noise) ** 2 / dof_denominator if dof_denominator > 0 else between_dof
     noise = population.noise * (1 + population.dispersion)
-    own = OwnPosterior(population.mean_covariance + population.between, noise, dof)
+    posterior = OwnPosterior(population.mean_covariance + population.between, noise, dof)
     filling = None if model.filling is None else model.mean
     model = use_scale_of_run(model)
-    return model._replace(models=population.mean[None], shares=np.ones(1), filling=filling, own=own, complete_own=None)
+    return model._replace(
+        models=population.mean[None], shares=np.ones(1), filling=filling, own=posterior, complete_own=None
+    )
 
 
 def typical_model(models: Mapping[str, Model]) -> Model | None:
-    """Return the median of the honest models of a Bayesian method; None unless these are most of those of the run."""
-    honest = [model for model in models.values() if not model.facts.byzantine]
-    if len(honest) < 2 or honest[0].facts.method not in ("auto", "empirical-bayes"):
+    """Return the coordinate-wise median of the honest models of a Bayesian method.
+
+    The result is None unless ``models`` holds most tasks of the run, and at least two honest ones, all on one scale.
+    """
+    honest_models = [model for model in models.values() if not model.facts.byzantine]
+    if len(honest_models) < 2 or honest_models[0].facts.method not in ("auto", "empirical-bayes"):
         return None
-    first = honest[0]
-    scales = np.array([[*model.mean, *model.deviation, model.facts.level, model.facts.unit] for model in honest])
-    if 2 * len(models) <= first.facts.ranks or np.ptp(scales, axis=0).any():
+    first_model = honest_models[0]
+    scales = np.array([[*model.mean, *model.deviation, model.facts.level, model.facts.unit] for model in honest_models])
+    if 2 * len(models) <= first_model.facts.ranks or np.ptp(scales, axis=0).any():
         return None
-    filling = None if first.filling is None else first.mean
-    medians = np.median([model.models for model in honest], axis=0)
-    return use_scale_of_run(first)._replace(models=medians, filling=filling, own=None)
+    filling = None if first_model.filling is None else first_model.mean
+    medians = np.median([model.models for model in honest_models], axis=0)
+    return use_scale_of_run(first_model)._replace(models=medians, filling=filling, own=None)

@@ -20,9 +20,9 @@ from dmtl.tasks._count_limit import CountLimit
 __all__ = ["TORCH_LOSSES", "write_onnx"]
 
 OPERATORS = 17
-"""version of the standard operators"""
+"""The version of the standard set of ONNX operators."""
 FORMAT = 9
-"""version of the file format that has them; older programs read it"""
+"""A version of the ONNX file format that supports this operator set, and that older programs can read."""
 TORCH_LOSSES = ("cnn", "torch")
 LINKS = {
     "logistic": "Softmax",
@@ -33,75 +33,77 @@ LINKS = {
     "poisson": "Exp",
     "negative-binomial": "Exp",
 }
-"""from scores to shares of classes, or to expected counts"""
+"""The ONNX operator that turns the scores of each loss into class probabilities or expected counts."""
 
 
 def write_onnx(model: Model, path: Path) -> None:
-    """Write a model whose input ``x`` (m, p) is in the units of the data, in double precision.
+    """Write a model as an ONNX file, whose input ``x`` (m, p) is in the units of the data and in double precision.
 
     The output is ``probabilities`` (m, classes), or ``prediction`` (m,). Names of features and classes are in the
     metadata. The prediction of a 'poisson' model is the expected count for an exposure of 1.
-    Images are flattened, and bytes must be divided as in training; the metadata have their shape and that divisor.
-    Raises ConfigError for a loss or a map of features that the format does not know.
+    Images are flattened, and integer pixels must be divided as in training; the metadata have their shape and that
+    divisor. Raises ConfigError for a loss or a map of features that the format does not know.
     """
     onnx = optional_module("export", "onnx", "onnx", "onnx")
     facts = model.facts
-    name_of_output = "probabilities" if facts.classes else "prediction"
+    output_name = "probabilities" if facts.classes else "prediction"
     if facts.task.get("name") in TORCH_LOSSES:
         from dmtl.results._model._torch_module import convert_to_onnx
 
-        exported = onnx.load_from_string(convert_to_onnx(model, name_of_output, OPERATORS))
+        onnx_model = onnx.load_from_string(convert_to_onnx(model, output_name, OPERATORS))
     else:
-        exported = _build_model(model, name_of_output)
-    kinds = facts.kinds or tuple(map(str, range(facts.classes)))
-    metadata = {"task": facts.label, "features": "\n".join(facts.features), "classes": "\n".join(kinds)}
-    if images := get_image_format(facts):
-        metadata |= {"image_shape": "x".join(map(str, images.shape)), "pixel_divisor": str(images.divisor)}
-    onnx.helper.set_model_props(exported, metadata)
-    onnx.checker.check_model(exported)
+        onnx_model = _build_model(model, output_name)
+    class_names = facts.kinds or tuple(map(str, range(facts.classes)))
+    metadata = {"task": facts.label, "features": "\n".join(facts.features), "classes": "\n".join(class_names)}
+    if image_format := get_image_format(facts):
+        metadata |= {"image_shape": "x".join(map(str, image_format.shape)), "pixel_divisor": str(image_format.divisor)}
+    onnx.helper.set_model_props(onnx_model, metadata)
+    onnx.checker.check_model(onnx_model)
     with writing(path), replacing(path) as file:
-        file.write(exported.SerializeToString())
+        file.write(onnx_model.SerializeToString())
 
 
-def _build_model(model: Model, name_of_output: str) -> Any:
+def _build_model(model: Model, output_name: str) -> Any:
     """Return the ONNX model of a linear model or a multilayer perceptron."""
     from onnx import TensorProto, helper
 
     facts = model.facts
     graph = Graph()
-    name = str(facts.task.get("name", ""))
+    loss_name = str(facts.task.get("name", ""))
     dictionary = model.dictionary
-    other_map = None if dictionary else facts.mapping
-    if other_map or name not in LINKS:
-        what = f"features {other_map['name']!r}" if other_map else f"task {name!r}"
+    unsupported_map = None if dictionary else facts.mapping
+    if unsupported_map or loss_name not in LINKS:
+        unsupported_part = f"features {unsupported_map['name']!r}" if unsupported_map else f"task {loss_name!r}"
         raise ConfigError(
             f"ONNX files are written for cnn and torch, and for {', '.join(LINKS)} on plain features or those of "
-            f"'auto', not for {what}."
+            f"'auto', not for {unsupported_part}."
         )
     settings = make_component(model, "task")
     rows = "x"
     if model.filling is not None:
         rows = graph.node("Where", graph.node("IsNaN", rows), graph.constant(model.filling), rows)
     rows = graph.node("Div", graph.node("Sub", rows, graph.constant(model.mean)), graph.constant(model.deviation))
-    inputs = facts.columns
+    input_count = facts.columns
     if dictionary:
         rows = add_dictionary(graph, rows, dictionary)
-        inputs = len(dictionary.groups)
+        input_count = len(dictionary.groups)
     terms = []
     for index, (w, share) in enumerate(zip(model.models, model.shares, strict=True)):
         output = rows
-        layers = _split_layers(settings, w, inputs, facts.classes)
+        layers = _split_layers(settings, w, input_count, facts.classes)
         layers[-1] = facts.unit * layers[-1][0], facts.level + facts.unit * layers[-1][1]
-        for number, (matrix, bias) in enumerate(layers):
-            if number:
+        for layer_index, (matrix, bias) in enumerate(layers):
+            if layer_index:
                 output = graph.node({"relu": "Relu", "tanh": "Tanh"}[settings.activation], output)
             output = graph.node("Gemm", output, graph.constant(matrix), graph.constant(bias))
-        if facts.classes and LINKS[name] == "Hardmax":  # onnxruntime has that operator in single precision only.
-            best = graph.node("Equal", graph.node("ArgMax", output, axis=1), graph.constant(np.arange(facts.classes)))
-            output = graph.node("Cast", best, to=TensorProto.DOUBLE)
+        if facts.classes and LINKS[loss_name] == "Hardmax":  # onnxruntime has that operator in single precision only.
+            is_top_class = graph.node(
+                "Equal", graph.node("ArgMax", output, axis=1), graph.constant(np.arange(facts.classes))
+            )
+            output = graph.node("Cast", is_top_class, to=TensorProto.DOUBLE)
         elif facts.classes:
-            output = graph.node(LINKS[name], output, axis=1)
-        elif LINKS[name] == "Exp":
+            output = graph.node(LINKS[loss_name], output, axis=1)
+        elif LINKS[loss_name] == "Exp":
             if model.count_limits is not None:
                 output = graph.node(
                     "Min", output, _add_limit(graph, rows, CountLimit.unpack(model.count_limits[index]))
@@ -118,7 +120,7 @@ def _build_model(model: Model, name_of_output: str) -> Any:
             graph.nodes,
             "dmtl",
             [helper.make_tensor_value_info("x", TensorProto.DOUBLE, ["rows", facts.columns])],
-            [helper.make_tensor_value_info(name_of_output, TensorProto.DOUBLE, shape)],
+            [helper.make_tensor_value_info(output_name, TensorProto.DOUBLE, shape)],
             graph.constants,
         ),
         opset_imports=[helper.make_opsetid("", OPERATORS)],
@@ -136,18 +138,21 @@ def _add_limit(graph: Graph, rows: str, limit: CountLimit) -> str:
 
 
 def _split_layers(settings: Any, w: Vec, columns: int, classes: int) -> list[tuple[Mat, Vec]]:
-    """Return matrix and biases of each layer, in double precision; of two classes the first one has the score 0."""
-    inner = [int(width) for width in getattr(settings, "hidden", "").split("x") if width]
-    biased = bool(inner or settings.bias)
-    outputs = (classes or 1) if inner else len(w) // (columns + biased)
+    """Return the weight matrix and the biases of each layer, in double precision.
+
+    A classifier with a single score gets a second one: that of the first class, which is always 0.
+    """
+    hidden_widths = [int(width) for width in getattr(settings, "hidden", "").split("x") if width]
+    has_bias = bool(hidden_widths or settings.bias)
+    output_count = (classes or 1) if hidden_widths else len(w) // (columns + has_bias)
     layers = list[tuple[Mat, Vec]]()
     start = 0
-    for inputs, width in pairwise([columns, *inner, outputs]):
-        end = start + (inputs + biased) * width
+    for input_count, width in pairwise([columns, *hidden_widths, output_count]):
+        end = start + (input_count + has_bias) * width
         layer = w[start:end].astype(np.float64).reshape(-1, width)
-        layers.append((layer[:inputs], layer[inputs] if biased else np.zeros(width)))
+        layers.append((layer[:input_count], layer[input_count] if has_bias else np.zeros(width)))
         start = end
-    if classes and outputs == 1:
+    if classes and output_count == 1:
         matrix, bias = layers[-1]
         layers[-1] = np.hstack([np.zeros_like(matrix), matrix]), np.append(0.0, bias)
     return layers

@@ -10,7 +10,7 @@ __all__ = ["Graph"]
 
 
 class Graph:
-    """Nodes in order, each with the constants that it needs."""
+    """An ONNX graph under construction, with its nodes in order and the constants that they use."""
 
     def __init__(self) -> None:
         self.nodes: list[Any] = []

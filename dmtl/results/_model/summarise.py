@@ -1,4 +1,4 @@
-"""From stored models to their ``FitSummary``."""
+"""Computing the ``FitSummary`` of stored models."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ _CAUTIONS: dict[float, str] = {
 
 
 def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummary:
-    """Return the summary of the models of one folder, by the names of their tasks."""
+    """Return the summary of the models of one folder. ``models`` maps the name of each task to its model."""
     facts = next(iter(models.values())).facts
     categories = facts.schema.categories if facts.schema else {}
     summary = FitSummary(
@@ -93,10 +93,10 @@ def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummar
         scale=_scale(facts),
         references={column: levels[0] for column, levels in categories.items() if levels},
     )
-    informed = best_informed(models)
-    if not informed:
+    model_and_population = best_informed(models)
+    if not model_and_population:
         return _complete(_without_population(summary, models), models, record)
-    model, population = informed
+    model, population = model_and_population
     summary = replace(summary, caution=_CAUTIONS.get(population.caution, ""))
     if model.complete_population:
         summary = _from_complete_rows(summary, models, model, model.complete_population)
@@ -105,24 +105,25 @@ def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummar
         if model.facts.has_complete_rows:
             summary = replace(summary, notes=(*summary.notes, _TOO_FEW_COMPLETE))
     summary = restore_stored_effects(summary, record, model.facts.label)
-    if small := [task.name for task in summary.tasks if task.withheld]:
-        which = "have too few complete rows" if model.complete_population else "are too small"
-        note = f"Tasks that {which} to send a summary only learn from the others: {list_names(small, 5)}."
+    if small_tasks := [task.name for task in summary.tasks if task.withheld]:
+        reason = "have too few complete rows" if model.complete_population else "are too small"
+        note = f"Tasks that {reason} to send a summary only learn from the others: {list_names(small_tasks, 5)}."
         summary = replace(summary, notes=(*summary.notes, note))
     return _complete(summary, models, record)
 
 
 def cover_all_tasks(models: Mapping[str, Model]) -> bool:
-    """Return whether further honest models would add nothing to the summary but the errors of their own effects."""
-    informed = best_informed(models)
-    if not informed:
+    """Return whether further honest models would add only the standard errors of their own effects to the summary."""
+    model_and_population = best_informed(models)
+    if not model_and_population:
         return False
-    model, population = informed
+    model, population = model_and_population
     flags = (model.complete_population or population).flags
     return len(flags) == model.facts.ranks and Flag.MISSING not in flags and model.facts.columns < WIDE
 
 
 def _complete(summary: FitSummary, models: Mapping[str, Model], record: FitRecord) -> DisplayedSummary:
+    """Return the summary with its ranked features and cross-validated errors, as an object that prints as tables."""
     if all(map(_has_effects, models.values())):
         summary = rank_features(summary, models)
     return DisplayedSummary(**asdict(_with_validation(summary, models, record)))
@@ -131,43 +132,55 @@ def _complete(summary: FitSummary, models: Mapping[str, Model], record: FitRecor
 def _from_complete_rows(
     summary: FitSummary, models: Mapping[str, Model], model: Model, population: Population
 ) -> FitSummary:
-    """Return the summary of the ``population`` of the rows without gaps."""
-    complete = {name: one._replace(own=one.complete_own or one.own) for name, one in models.items()}
-    summary = _with_population(summary, complete, model, population)
-    rows = [task.rows for task in summary.tasks if task.rows]
+    """Return the summary with the results of ``population``, which was fitted to the rows without missing values."""
+    complete_row_models = {
+        name: task_model._replace(own=task_model.complete_own or task_model.own) for name, task_model in models.items()
+    }
+    summary = _with_population(summary, complete_row_models, model, population)
+    row_counts = [task.rows for task in summary.tasks if task.rows]
     note = (
-        f"The effects rest on {sum(rows):,} complete rows of {len(rows):,} tasks, because filled gaps would bias them. "
+        f"The effects rest on {sum(row_counts):,} complete rows of {len(row_counts):,} tasks, "
+        "because filled gaps would bias them. "
         "They assume that gaps do not depend on the target. The models that predict have learnt from all rows."
     )
-    return replace(summary, complete_rows=sum(rows), notes=(note, *summary.notes))
+    return replace(summary, complete_rows=sum(row_counts), notes=(note, *summary.notes))
 
 
 def _with_validation(summary: FitSummary, models: Mapping[str, Model], record: FitRecord) -> FitSummary:
-    """Add the cross-validated errors. One task in other units can make their mean large, so there are two."""
-    scored = {name: task for name, task in record.tasks.items() if task.scores and task.weight > 0}
+    """Return the summary with the cross-validated errors, and with the notes of the ``record``.
+
+    One task in other units can dominate the mean error, so it is given both with and without the flagged tasks.
+    """
+    scored_tasks = {name: task for name, task in record.tasks.items() if task.scores and task.weight > 0}
     # Up to format 4, tasks that were cut off counted as flagged, and a finished fit keeps its figures.
-    cut_off = {task.name for task in summary.tasks if task.cut_off and not record.counts_sites}
-    flagged = scored.keys() & {*cut_off, *(task.name for task in summary.flagged)}
-    honest = {name: task for name, task in scored.items() if name not in models or not models[name].facts.byzantine}
+    cut_off_names = {task.name for task in summary.tasks if task.cut_off and not record.counts_sites}
+    flagged_names = scored_tasks.keys() & {*cut_off_names, *(task.name for task in summary.flagged)}
+    honest_tasks = {
+        name: task for name, task in scored_tasks.items() if name not in models or not models[name].facts.byzantine
+    }
     with entry_point("fit"):
         notes = [*summary.notes, *map(spell, record.notes)]
-    validation = _pool_errors([task for name, task in honest.items() if name not in flagged], record)
+    validation = _pool_errors([task for name, task in honest_tasks.items() if name not in flagged_names], record)
     if record.counts_sites:
-        every = [*honest.values()]
-        if flagged & honest.keys() and (whole := _pool_errors(every, record)):
-            validation = replace(whole, unflagged=validation)
-        if every and limit_weights(every) != every:
+        honest_records = [*honest_tasks.values()]
+        if flagged_names & honest_tasks.keys() and (overall_validation := _pool_errors(honest_records, record)):
+            validation = replace(overall_validation, unflagged=validation)
+        if honest_records and limit_weights(honest_records) != honest_records:
             notes.append(
                 "Tasks that are far larger than the others count less than their rows in the cross-validated error."
             )
-    elif validation and flagged:
-        others = ", and those that were cut off" if cut_off else ""
-        notes.append(f"The cross-validated error leaves out the tasks that do not fit{others}.")
-    tasks = [replace(task, scores=scored[task.name].scores) if task.name in scored else task for task in summary.tasks]
+    elif validation and flagged_names:
+        cut_off_clause = ", and those that were cut off" if cut_off_names else ""
+        notes.append(f"The cross-validated error leaves out the tasks that do not fit{cut_off_clause}.")
+    tasks = [
+        replace(task, scores=scored_tasks[task.name].scores) if task.name in scored_tasks else task
+        for task in summary.tasks
+    ]
     return replace(summary, tasks=tuple(tasks), validation=validation, notes=tuple(notes))
 
 
 def _pool_errors(tasks: Sequence[TaskRecord], record: FitRecord) -> Validation | None:
+    """Return the cross-validated errors of these tasks together, or None if there are no tasks."""
     if not tasks:
         return None
     tasks = limit_weights(tasks) if record.counts_sites else tasks
@@ -176,6 +189,7 @@ def _pool_errors(tasks: Sequence[TaskRecord], record: FitRecord) -> Validation |
 
 
 def _without_population(summary: FitSummary, models: Mapping[str, Model]) -> FitSummary:
+    """Return the summary of models without a population, which has only point estimates, curves and notes."""
     tasks = []
     for name, model in models.items():
         effects: tuple[Effect, ...] = ()
@@ -192,18 +206,18 @@ def _without_population(summary: FitSummary, models: Mapping[str, Model]) -> Fit
             f"tasks do not fit. The method mixed-model does, which 'dmtl fit' chooses where it can."
         )
     notes = [note]
-    first = next(iter(models.values()))
-    typical = typical_model(models) if first.dictionary else None
-    shown = typical or (first if len(models) == 1 else None)
-    curves = _list_curves(shown, None) if shown else ()
+    first_model = next(iter(models.values()))
+    median_model = typical_model(models) if first_model.dictionary else None
+    curve_model = median_model or (first_model if len(models) == 1 else None)
+    curves = _list_curves(curve_model, None) if curve_model else ()
     if curves:
-        source = "the median of the tasks' models" if typical else f"the model of {first.facts.label!r}"
+        source = "the median of the tasks' models" if median_model else f"the model of {first_model.facts.label!r}"
         notes.append(f"The curves are those of {source}, and have no band.")
     return replace(summary, curves=curves, tasks=tuple(tasks), notes=tuple(notes), caution=_describe_cautions(models))
 
 
 def _describe_cautions(models: Mapping[str, Model]) -> str:
-    """Return the caution of honest tasks that have each decided for themselves."""
+    """Return a text on whether and why the honest tasks limit their trust in the others, if each decided for itself."""
     texts = _CAUTIONS | {Caution.CUT: _LIMITED + "over a fifth of the other tasks' models are missing or invalid"}
     cautions = [model.facts.caution for model in models.values() if not model.facts.byzantine]
     return "; ".join(
@@ -214,12 +228,17 @@ def _describe_cautions(models: Mapping[str, Model]) -> str:
 
 
 def _list_curves(model: Model, population: Population | None) -> tuple[Curve, ...]:
+    """Return the curves of a model with a linear loss, and no curves for any other loss."""
     return compute_curves(model, population) if model.facts.task.get("name") in LINEAR_LOSSES else ()
 
 
 def _with_population(
     summary: FitSummary, models: Mapping[str, Model], model: Model, population: Population
 ) -> FitSummary:
+    """Return the summary with the results of the ``population``: flags, camps, and either effects or curves.
+
+    ``model`` is the model that stores this population.
+    """
     notes = []
     if len(population.names) < model.facts.ranks and model.facts.has_sample:
         summary = replace(summary, sampled_tasks=len(population.names))
@@ -241,21 +260,21 @@ def _with_population(
         return replace(summary, tasks=tuple(tasks), notes=tuple(notes))
 
     contrasts = effect_contrasts(model)
-    centre = centre_contrasts(model)
+    centre_contrast = centre_contrasts(model)
     effects, caveats = list_population_effects(contrasts, population, model.facts.unit)
-    one_score = len(centre.names) == 1
+    has_one_score = len(centre_contrast.names) == 1
     task_effects = list_task_effects(contrasts, population, models)
-    task_levels = list_task_effects(centre, population, models)
+    task_levels = list_task_effects(centre_contrast, population, models)
     for index, task in enumerate(tasks):
         if task.name in task_effects:
-            level = task_levels[task.name][0] if one_score else None
+            level = task_levels[task.name][0] if has_one_score else None
             tasks[index] = replace(task, effects=task_effects[task.name], level=level)
     return replace(
         summary,
         effects=effects,
         terms=list_term_tests(model.facts, contrasts, effects, population),
-        level=estimate_effects(centre, population)[0] if one_score else None,
-        between=_between(model.facts, contrasts, centre, population),
+        level=estimate_effects(centre_contrast, population)[0] if has_one_score else None,
+        between=_between(model.facts, contrasts, centre_contrast, population),
         tasks=tuple(tasks),
         notes=(*notes, *caveats),
         converged=bool(population.converged),
@@ -263,33 +282,39 @@ def _with_population(
 
 
 def _name_camps(population: Population) -> tuple[tuple[str, ...], ...]:
+    """Return the names of the tasks in each camp, which is a cluster of tasks with similar slopes or units."""
     camps: dict[int, list[str]] = {}
-    for name, number in zip(population.names, [] if population.camps is None else population.camps, strict=False):
-        camps.setdefault(int(number), []).append(name)
-    return tuple(tuple(camps[number]) for number in sorted(camps) if number)
+    for name, camp_number in zip(population.names, [] if population.camps is None else population.camps, strict=False):
+        camps.setdefault(int(camp_number), []).append(name)
+    return tuple(tuple(camps[camp_number]) for camp_number in sorted(camps) if camp_number)
 
 
 def _doubt_majority(camps: Sequence[Sequence[str]], population: Population) -> list[str]:
     """Return a note if more tasks are outside the largest camp than a certified interval allows for by default."""
-    heard = int(np.count_nonzero(population.rows))
-    if not camps or 5 * (heard - len(camps[0])) <= heard:
+    task_count = int(np.count_nonzero(population.rows))
+    if not camps or 5 * (task_count - len(camps[0])) <= task_count:
         return []
     return [
-        f"The largest camp has only {len(camps[0]):,} of {heard:,} tasks. The population effects, their intervals, "
-        "certified or not, and the flags need a large honest majority, so they may describe no camp. Each task's "
-        "predictions follow the camp that its own rows support. For the effects of a camp, fit its tasks alone."
+        f"The largest camp has only {len(camps[0]):,} of {task_count:,} tasks. The population effects, "
+        "their intervals, certified or not, and the flags need a large honest majority, so they may describe no camp. "
+        "Each task's predictions follow the camp that its own rows support. "
+        "For the effects of a camp, fit its tasks alone."
     ]
 
 
 def _has_effects(model: Model) -> bool:
     """Return whether the model is linear in the features of the data."""
     facts = model.facts
-    has_intercept, scores = layout(model)
-    fits = model.models.shape[1] == (facts.columns + has_intercept) * scores
-    return facts.task.get("name") in LINEAR_LOSSES and not facts.mapping and fits
+    has_intercept, score_count = layout(model)
+    has_linear_shape = model.models.shape[1] == (facts.columns + has_intercept) * score_count
+    return facts.task.get("name") in LINEAR_LOSSES and not facts.mapping and has_linear_shape
 
 
 def _between(facts: Facts, contrasts: Contrasts, centre: Contrasts, population: Population) -> Between:
+    """Return the standard deviations and correlations of the effects between tasks, and the intraclass correlation.
+
+    ``centre`` holds the contrasts of the score of a typical row.
+    """
     covariance = contrasts.matrix @ population.between @ contrasts.matrix.T
     deviations = np.sqrt(np.maximum(np.diag(covariance), 0.0))
     correlation = tuple(
@@ -309,24 +334,27 @@ def _between(facts: Facts, contrasts: Contrasts, centre: Contrasts, population: 
         residual_sd = facts.unit * sqrt(population.noise)
         if facts.schema and facts.schema.formula and facts.schema.formula.level:
             group_sd = residual_sd * sqrt(population.dispersion)
-        total = level_variance + residual_sd**2 * (1 + population.dispersion)
-        icc = level_variance / total if total > 0 else None
+        total_variance = level_variance + residual_sd**2 * (1 + population.dispersion)
+        icc = level_variance / total_variance if total_variance > 0 else None
     sd = dict(zip(contrasts.names, deviations.tolist(), strict=True))
     return Between(sd, correlation, sqrt(level_variance), residual_sd, icc, group_sd)
 
 
-def _judge_tasks(informed: Model, population: Population, models: Mapping[str, Model]) -> list[TaskSummary]:
-    """Return the tasks of the population, and then the others that have a model here, with their rows and flags.
+def _judge_tasks(population_owner: Model, population: Population, models: Mapping[str, Model]) -> list[TaskSummary]:
+    """Return the row count and flag of each task of the population, and then of the other tasks in ``models``.
 
-    The others are new, or too far from the rank that holds the population; then their own ranks have judged them.
+    ``population_owner`` is the model that stores the population. The other tasks are new, or too far in the graph from
+    its rank; in that case the verdicts of their own ranks are used.
     """
-    verdicts: dict[str, Verdict | None] = {name: verdict_at(population, at) for at, name in enumerate(population.names)}
+    verdicts: dict[str, Verdict | None] = {
+        name: verdict_at(population, index) for index, name in enumerate(population.names)
+    }
     verdicts |= {name: model.own.verdict for name, model in models.items() if model.own and name not in verdicts}
-    facts = informed.facts
+    facts = population_owner.facts
     columns = {} if facts.mapping else columns_of_features(facts)
-    column_of = {feature: repr(column) for column, features in columns.items() for feature in features}
-    if informed.dictionary:
-        column_of = {feature: repr(column) for feature, column in name_features(informed).items()}
+    column_by_feature = {feature: repr(column) for column, features in columns.items() for feature in features}
+    if population_owner.dictionary:
+        column_by_feature = {feature: repr(column) for feature, column in name_features(population_owner).items()}
     tasks = []
     for name, verdict in verdicts.items():
         if verdict is None:
@@ -335,13 +363,13 @@ def _judge_tasks(informed: Model, population: Population, models: Mapping[str, M
         if verdict.flag == Flag.WITHHELD:
             tasks.append(TaskSummary(name, reason="it has too few rows to send a summary", weight=0.0, withheld=True))
             continue
-        own = models[name].own if name in models and not models[name].facts.byzantine else None
-        if verdict.flag == Flag.MISSING and own and own.verdict and own.verdict.rows:
+        posterior = models[name].own if name in models and not models[name].facts.byzantine else None
+        if verdict.flag == Flag.MISSING and posterior and posterior.verdict and posterior.verdict.rows:
             tasks.append(TaskSummary(name, reason="cut off: its summary never reached the largest group", cut_off=True))
             continue
         reason = _REASONS.get(verdict.flag, "").format(
-            first=column_of.get(verdict.first_column, "some columns"),
-            second=column_of.get(verdict.second_column, "some columns"),
+            first=column_by_feature.get(verdict.first_column, "some columns"),
+            second=column_by_feature.get(verdict.second_column, "some columns"),
             target=repr(_target(facts)),
         )
         tasks.append(TaskSummary(name, verdict.rows or None, bool(verdict.flag), reason, verdict.weight))
@@ -353,7 +381,7 @@ def _target(facts: Facts) -> str:
 
 
 def _scale(facts: Facts) -> str:
-    """Return what the scores of the model are measured in."""
+    """Return a phrase that names the unit of the model's scores, such as log odds or the units of the target."""
     classes = facts.kinds or tuple(map(str, range(facts.classes)))
     if len(classes) == 2:
         return f"log odds of {classes[1]} against {classes[0]}"

@@ -41,16 +41,16 @@ class Effect(msgspec.Struct, frozen=True):
 
 
 class Certified(msgspec.Struct, frozen=True):
-    """A 95 % interval for the mean effect of the honest tasks, which holds whatever the others have sent."""
+    """A 95 % interval for the mean effect of the honest tasks, which holds whatever the Byzantine tasks have sent."""
 
     low: float
     high: float
     byzantine: int
-    """The number of tasks that may be wrong."""
+    """The number of tasks that may be arbitrarily wrong while the interval still holds."""
     sign_survives: int | None
-    """The most wrong tasks with which such an interval excludes zero; None if it includes zero with none."""
+    """The largest number of wrong tasks for which such an interval excludes zero, or None if it never does."""
     enumerated: bool = False
-    """Whether all ways to leave out so many tasks were tried. Otherwise a search has found the ends."""
+    """Whether all ways to leave out ``byzantine`` tasks were tried. Otherwise a search has found the ends."""
 
 
 class PopulationEffect(Effect, frozen=True):
@@ -58,9 +58,10 @@ class PopulationEffect(Effect, frozen=True):
 
     certified: Certified | None = None
     not_certified: str = ""
-    """Why there is no certified interval, as a clause; empty in runs of releases that had none."""
+    """A clause with the reason why no interval is certified. It is empty in runs of releases without such intervals."""
     p: float | None = None
-    """The two-sided p-value of Student's t against an effect of zero. It assumes what the plain interval does."""
+    """The two-sided p-value of Student's t against an effect of zero. Its assumptions are those of the plain interval.
+    """
     dof: float | None = None
 
 
@@ -69,29 +70,29 @@ class TermTest(msgspec.Struct, frozen=True):
 
     name: str
     effects: int
-    """Their number, which is the degrees of freedom of the numerator."""
+    """The number of effects in the term, which is the degrees of freedom of the numerator."""
     dof: float | None = None
     f: float | None = None
     p: float | None = None
     at: tuple[str, ...] = ()
-    """Where the effects are tested if the term is part of an interaction, such as ``age=0`` or ``arm=placebo``."""
+    """For a term in an interaction, the conditions at which it is tested, such as ``age=0`` or ``arm=placebo``."""
 
 
 class Between(msgspec.Struct, frozen=True):
-    """How much the tasks differ."""
+    """The variation between tasks, and the residual variation within them."""
 
     sd: dict[str, float]
-    """Standard deviation between tasks of each effect."""
+    """The standard deviation between tasks of each effect."""
     correlation: tuple[tuple[float | None, ...], ...]
-    """Their correlations, in the same order; None where an effect does not vary."""
+    """The correlations of the effects between tasks, in the order of ``sd``, with None where one does not vary."""
     level_sd: float | None
-    """Standard deviation between tasks of the score of a typical row."""
+    """The standard deviation between tasks of the score of a typical row."""
     residual_sd: float | None
-    """Standard deviation of the rows within a typical task; None for classes and counts."""
+    """The residual standard deviation of the rows within a typical task, or None for classes and counts."""
     icc: float | None
-    """Intraclass correlation at a typical row; of classes on the latent logistic scale; None for counts."""
+    """The intraclass correlation at a typical row, or None for counts. Classes use the latent logistic scale."""
     group_sd: float | None = None
-    """Standard deviation between the groups of rows within a task, if the formula has such a level."""
+    """The standard deviation between the groups of rows within a task, if the formula has such a level."""
 
 
 class CurvePoint(msgspec.Struct, frozen=True):
@@ -104,28 +105,28 @@ class CurvePoint(msgspec.Struct, frozen=True):
     estimate: float
     low: float | None = None
     high: float | None = None
-    """With ``low``, the 95 % interval of the population's curve at this value; None if the method gives none."""
+    """The upper end of the population curve's 95 % interval at this value, or None if the method gives no interval."""
     between_sd: float | None = None
-    """Standard deviation of the tasks' own curves at this value."""
+    """The standard deviation of the tasks' own curves at this value."""
 
     @property
     def text(self) -> str:
-        """The value as a label."""
+        """The value, formatted as a label."""
         return self.value if isinstance(self.value, str) else f"{self.value:.15g}"
 
 
 class Curve(msgspec.Struct, frozen=True):
-    """How the score of a model of ``--features auto`` depends on one column, if the columns are independent."""
+    """The partial dependence of the score on one column in a model of ``--features auto``, for independent columns."""
 
     column: str
     label: str
-    """The class that is compared with the first; empty unless there are more than two."""
+    """The class that is compared with the first class. It is empty unless there are more than two classes."""
     importance: float
-    """Standard deviation of the score when this column alone varies, with its interactions."""
+    """The standard deviation of the score when this column alone varies, including its interactions."""
     curve_sd: float
-    """Standard deviation of the curve, which is the importance without interactions."""
+    """The standard deviation of the curve, which is the importance without interactions."""
     between_sd: float | None
-    """Root mean square of the points' deviations between tasks."""
+    """The root mean square of the points' standard deviations between tasks."""
     points: tuple[CurvePoint, ...]
     """The partial dependence, by ascending value or in the order of the levels."""
 
@@ -136,7 +137,7 @@ class Curve(msgspec.Struct, frozen=True):
 
     @property
     def is_categorical(self) -> bool:
-        """Whether the values are levels."""
+        """Whether the column's values are the levels of a category."""
         return isinstance(self.points[0].value, str)
 
     def at_quantiles(self, levels: Sequence[float]) -> tuple[CurvePoint, ...]:
@@ -145,55 +146,58 @@ class Curve(msgspec.Struct, frozen=True):
         return tuple(dict.fromkeys(self.points[bisect_left(cumulative, level)] for level in levels))
 
     def commonest(self, count: int) -> tuple[CurvePoint, ...]:
-        """Return at most so many points, those with the largest shares, in their order."""
-        chosen = set(sorted(self.points, key=lambda point: -point.share)[:count])
-        return tuple(point for point in self.points if point in chosen)
+        """Return the ``count`` points with the largest shares, in their original order."""
+        top_points = set(sorted(self.points, key=lambda point: -point.share)[:count])
+        return tuple(point for point in self.points if point in top_points)
 
 
 class Score(msgspec.Struct, frozen=True):
-    """One measure of the error on held-out rows, for three ways to learn; None where a way was not tried."""
+    """One metric on held-out rows, for the fitted model and two baselines. A baseline that was not fitted is None.
+
+    The baseline ``alone`` fits each task to its own rows, and ``pooled`` fits one model to the rows of all tasks.
+    """
 
     metric: str
-    """RMSE, log loss, error rate or deviance; the first of a list is the one to compare by."""
+    """The name of the metric: RMSE, log loss, error rate or deviance. The first of several is the one to compare by."""
     model: float
     alone: float | None
     pooled: float | None
 
 
 class TaskSummary(msgspec.Struct, frozen=True):
-    """One task: its own effects, and whether it fits the others."""
+    """The results of one task: its own effects, and whether it fits the others."""
 
     name: str
     rows: int | None = None
-    """Training rows; None where they are not known."""
+    """The number of training rows, or None if it is not known."""
     flagged: bool | None = None
-    """Whether it does not fit the others; None if the method cannot tell, or if the task was cut off."""
+    """Whether the task does not fit the others. It is None if the method cannot tell, or if the task was cut off."""
     reason: str = ""
-    """Why it is flagged, as a clause that begins in lower case."""
+    """The reason why the task is flagged, as a clause that begins in lower case."""
     weight: float | None = None
-    """From 0 to 1: how much of it entered the population effects."""
+    """The weight, from 0 to 1, with which the task entered the population effects."""
     level: Effect | None = None
-    """Its score for a typical row; None with more than two classes."""
+    """The task's score for a typical row, or None if there are more than two classes."""
     effects: tuple[Effect, ...] = ()
-    """In the order of the population effects. Some have a standard error only in the folder of that task."""
+    """The task's effects, ordered like the population's. Some have a standard error only in the task's own folder."""
     scores: tuple[Score, ...] = ()
-    """Its cross-validated errors, in the folder of that task."""
+    """The task's cross-validated errors, which are available only in its own folder."""
     cut_off: bool = False
-    """Whether it is honest and sent a summary that never reached the tasks on which the population figures rest."""
+    """Whether the task is honest, but its sufficient statistics never reached the tasks that form the population."""
     withheld: bool = False
-    """Whether it has too few rows, or with gaps too few complete rows, to send a summary."""
+    """Whether the task has too few rows, or too few without missing values, to send its sufficient statistics."""
     own_features: tuple[str, ...] = ()
-    """With a hundred features or more: those on which it relies and hardly any other task does."""
+    """The features on which this task relies and hardly any other does. They are listed from 100 features on."""
 
 
 class SharedFeature(msgspec.Struct, frozen=True):
-    """A feature of wide tasks, with its weight in their models."""
+    """A feature of tasks with many columns, with its importance in their models."""
 
     name: str
     importance: float
-    """The mean size of its effect for one standard deviation, in which a quarter of the tasks cannot stand out."""
+    """The mean absolute effect of one standard deviation, with the tasks' effects clipped at their upper quartile."""
     tasks: int
-    """The tasks in whose models it has at least 2 % of the squared standardised weights."""
+    """The number of tasks in whose models the feature has at least 2 % of the squared standardised weights."""
 
 
 class Validation(msgspec.Struct, frozen=True):
@@ -202,59 +206,60 @@ class Validation(msgspec.Struct, frozen=True):
     folds: int
     tasks: int
     rows: int
-    """Held-out rows that were predicted."""
+    """The number of held-out rows that were predicted."""
     scores: tuple[Score, ...]
     classes: ClassScores | None = None
-    """Log loss and calibration of all these rows, and the mean AUC within a task; None unless there are classes."""
+    """The log loss and calibration of all these rows and the mean AUC within a task, or None without classes."""
     unflagged: Validation | None = None
-    """The same without the tasks that do not fit; None unless some do and some do not."""
+    """The same errors without the flagged tasks, or None unless there are both flagged and unflagged tasks."""
 
     def list_scores(self) -> list[tuple[str, Score]]:
         """Return the rows of the table: the scores of all tasks, and then those of the tasks that fit."""
-        fitting = self.unflagged.scores if self.unflagged else ()
+        unflagged_scores = self.unflagged.scores if self.unflagged else ()
         return [(score.metric, score) for score in self.scores] + [
-            (f"{score.metric}, tasks that fit", score) for score in fitting
+            (f"{score.metric}, tasks that fit", score) for score in unflagged_scores
         ]
 
 
 class FitSummary(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run has learnt. ``DisplayedSummary`` adds its tables and its plot."""
+    """The estimates and diagnostics of a run. ``DisplayedSummary`` adds their tables and their plot."""
 
     target: str
     task_column: str
     method: str
     loss: str
     scale: str
-    """What the effects are measured in, such as "units of Reaction" or "log odds of yes against no"."""
+    """The unit of the effects, such as "units of Reaction" or "log odds of yes against no"."""
     effects: tuple[PopulationEffect, ...] = ()
-    """Population effects, the intercept first; empty if the method estimates none."""
+    """The population effects, with the intercept first. There are none if the method does not estimate them."""
     level: Effect | None = None
     """The population's score for a typical row, to which the levels of the tasks compare."""
     references: dict[str, str] = {}
     """The first level of each categorical column, against which its other levels are measured."""
     between: Between | None = None
     curves: tuple[Curve, ...] = ()
-    """With ``--features auto``, in place of effects: each column's curve, the most important first."""
+    """The curve of each column, the most important first. They replace the effects under ``--features auto``."""
     tasks: tuple[TaskSummary, ...] = ()
     validation: Validation | None = None
     notes: tuple[str, ...] = ()
-    """Sentences on what the figures lack."""
+    """Sentences on the limitations of the results."""
     complete_rows: int | None = None
-    """The rows without gaps on which the effects rest; None if they rest on all rows."""
+    """The number of rows without missing values on which the effects rest, or None if they rest on all rows."""
     sampled_tasks: int | None = None
-    """The size of the random sample of tasks on which the population figures rest; None if they rest on all."""
+    """The size of the random sample of tasks on which the population estimates rest, or None if all are used."""
     terms: tuple[TermTest, ...] = ()
     """A joint test for each term with several effects."""
     dispersion: float | None = None
-    """Counts with the mean mu have the variance mu + dispersion mu^2; None for other targets."""
+    """Counts with the mean mu have the variance mu + dispersion mu^2. For other targets it is None."""
     converged: bool = True
-    """False if the estimate of the variances between tasks has stopped short of the maximum."""
+    """Whether the estimation of the variances between tasks has reached the maximum of its objective."""
     shared_features: tuple[SharedFeature, ...] = ()
-    """With a hundred features or more: the twenty that matter most to the tasks together, the first most."""
+    """The twenty features that matter most across tasks, in descending order. They are listed from 100 features on."""
     camps: tuple[tuple[str, ...], ...] = ()
-    """The names of the tasks in each group with slopes or units of its own, the largest first; empty without such."""
+    """The names of the tasks in each cluster with slopes or units of its own, if any, with the largest cluster first.
+    """
     caution: str = ""
-    """Whether and why a task follows the others only as far as its own rows confirm; empty if that is not known."""
+    """Whether and why a task follows the others only as far as its own rows confirm. It is empty if unknown."""
 
     @property
     def flagged(self) -> tuple[TaskSummary, ...]:
@@ -263,26 +268,26 @@ class FitSummary(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def assumptions(self) -> str:
-        """What the two kinds of intervals assume; empty if no interval is certified."""
+        """A text on the assumptions of the plain and certified intervals, or an empty string if none is certified."""
         certified = next((effect.certified for effect in self.effects if effect.certified), None)
         if not certified:
             return ""
         count = certified.byzantine
-        searched = f"Signs beyond {count:,} were" if certified.enumerated else "Ends and signs were"
+        search_subject = f"Signs beyond {count:,} were" if certified.enumerated else "Ends and signs were"
         return (
             f"The plain interval assumes that every task in the fit is honest. The certified one holds whichever "
             f"{count:,} of them {'is' if count == 1 else 'are'} wrong, and the sign is certain with up to as many "
-            f"wrong tasks as it survives. {searched} found by a search, which may miss the worst set of tasks."
+            f"wrong tasks as it survives. {search_subject} found by a search, which may miss the worst set of tasks."
         )
 
     def to_dict(self) -> dict[str, Any]:
         """Return the summary as dictionaries, lists and numbers, as ``dmtl summary --json`` prints it."""
-        plain: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(self))
-        return plain
+        fields: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(self))
+        return fields
 
 
 def describe_overdispersion(summary: FitSummary | None) -> list[str]:
-    """Return a sentence if the loss is Poisson's and the counts refute it."""
+    """Return a sentence if the loss is Poisson and the counts are overdispersed."""
     if not (summary and summary.loss == "poisson" and summary.dispersion):
         return []
     return [
@@ -293,7 +298,9 @@ def describe_overdispersion(summary: FitSummary | None) -> list[str]:
 
 
 def describe_cut_off(tasks: Sequence[TaskSummary]) -> list[str]:
-    """Return a sentence on the honest tasks whose summaries never reached the largest group, if there are any."""
+    """Return a sentence on the honest tasks whose statistics never reached the largest group of tasks, if any."""
     names = [repr(task.name) for task in tasks if task.cut_off]
-    who = f"task {names[0]} was" if len(names) == 1 else f"tasks {list_some(names, 6)} were"
-    return [visible(f"{who} cut off from the largest group, on which the population figures rest.")] if names else []
+    subject = f"task {names[0]} was" if len(names) == 1 else f"tasks {list_some(names, 6)} were"
+    return (
+        [visible(f"{subject} cut off from the largest group, on which the population figures rest.")] if names else []
+    )

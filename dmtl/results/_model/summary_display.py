@@ -1,4 +1,4 @@
-"""A ``FitSummary`` as plain text and as a plot."""
+"""Displaying a ``FitSummary`` as plain text and as a plot."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ __all__ = ["DisplayedSummary", "format_summary"]
 _WIDTH = 100
 _TASKS = 20
 _COLUMNS = 5
-"""The table of tasks has at most so many rows and effects, unless all are asked for."""
+"""The largest numbers of rows and of effects in the table of tasks, unless the user asks for all."""
 _QUANTILES = (0.05, 0.25, 0.5, 0.75, 0.95)
-"""Where the table of a curve has its rows."""
+"""The quantiles of a numeric column at which the table shows its curve."""
 _LEVELS = 8
 
 
@@ -45,13 +45,13 @@ class DisplayedSummary(FitSummary, frozen=True, kw_only=True):
 
 def format_summary(summary: FitSummary, all_tasks: bool = False, task_table: bool = True) -> str:
     """Return the summary as paragraphs and tables."""
-    shown = summary if all_tasks else _keep_shared_effects(summary)
+    reduced_summary = summary if all_tasks else _keep_shared_effects(summary)
     sections = [
         _heading(summary),
         _describe_features(summary, all_tasks),
-        _effects(shown),
+        _effects(reduced_summary),
         _describe_terms(summary),
-        _describe_certified(shown),
+        _describe_certified(reduced_summary),
         _importance(summary, all_tasks),
         _curves(summary, all_tasks),
         _between(summary.between, summary.dispersion) if summary.between else [],
@@ -76,13 +76,16 @@ def _heading(summary: FitSummary) -> Iterator[str]:
 
 
 def _keep_shared_effects(summary: FitSummary) -> FitSummary:
-    """Return the summary of wide tasks with the population effects of the intercept and of the shared features."""
+    """Return the summary with only the population effects of the intercept and of its shared features, if any."""
     if not (summary.shared_features and summary.effects):
         return summary
-    return replace(summary, effects=select_effects(summary.effects, [one.name for one in summary.shared_features]))
+    return replace(
+        summary, effects=select_effects(summary.effects, [feature.name for feature in summary.shared_features])
+    )
 
 
 def _describe_features(summary: FitSummary, all_tasks: bool) -> Iterator[str]:
+    """Yield the lines on the shared features, and on those that are specific to single tasks."""
     if not summary.shared_features:
         return
     unit = summary.shared_features[0].importance
@@ -118,6 +121,7 @@ def _effects(summary: FitSummary) -> Iterator[str]:
 
 
 def _describe_terms(summary: FitSummary) -> Iterator[str]:
+    """Yield the table of the joint tests of terms with several effects."""
     if not summary.terms:
         return
     rows = [["", "effects", "F", "degrees of freedom", "p"]]
@@ -135,13 +139,16 @@ def _format_p_value(p: float | None) -> str:
 
 
 def _describe_certified(summary: FitSummary) -> Iterator[str]:
+    """Yield the table of the certified intervals, and their assumptions."""
     if not summary.assumptions:
         return
     rows = [["", "95 % low", "95 % high", "sign survives"]]
     for effect in summary.effects:
         if certified := effect.certified:
-            survived = "-" if certified.sign_survives is None else _count(certified.sign_survives, "wrong task")
-            rows.append([effect.name, _number(certified.low, effect.se), _number(certified.high, effect.se), survived])
+            tolerated_tasks = "-" if certified.sign_survives is None else _count(certified.sign_survives, "wrong task")
+            rows.append(
+                [effect.name, _number(certified.low, effect.se), _number(certified.high, effect.se), tolerated_tasks]
+            )
     yield "Certified intervals"
     yield from _table(rows)
     yield fill(summary.assumptions, _WIDTH, initial_indent="  ", subsequent_indent="  ")
@@ -166,12 +173,12 @@ def _curves(summary: FitSummary, all_columns: bool) -> Iterator[str]:
     curves = summary.curves if all_columns else summary.curves[:_COLUMNS]
     unit = _find_unit(summary.curves)
     rows = [["", "at", "estimate", "95 % low", "95 % high", "SD between tasks"]]
-    is_cut = len(curves) < len(summary.curves)
+    is_truncated = len(curves) < len(summary.curves)
     for curve in curves:
         points = curve.points
         if curve.is_categorical and not all_columns:
             points = curve.commonest(_LEVELS)
-            is_cut |= len(points) < len(curve.points)
+            is_truncated |= len(points) < len(curve.points)
         elif not curve.is_categorical and len(points) > len(_QUANTILES):
             points = curve.at_quantiles(_QUANTILES)
         for index, point in enumerate(points):
@@ -179,12 +186,12 @@ def _curves(summary: FitSummary, all_columns: bool) -> Iterator[str]:
             rows.append(["" if index else curve.name, point.text, *(_number(figure, unit) for figure in figures)])
     yield "Curves: the mean change from the average when one column has a value"
     yield from _table(rows)
-    if is_cut:
+    if is_truncated:
         yield "  'dmtl summary RUN --all' has all columns and levels."
 
 
 def _find_unit(curves: Sequence[Curve]) -> float:
-    """Return the size whose third digit is the last that the tables of curves show."""
+    """Return the largest importance. The tables of curves round all numbers to its third significant digit."""
     return max(curve.importance for curve in curves)
 
 
@@ -202,6 +209,7 @@ def _between(between: Between, dispersion: float | None) -> Iterator[str]:
 
 
 def _describe_flagged(summary: FitSummary) -> Iterator[str]:
+    """Yield the lines on the tasks that are flagged or cut off, and on the caution with which tasks trust others."""
     if summary.flagged:
         yield f"Tasks that do not fit: {len(summary.flagged)} of {len(summary.tasks)}"
         yield from (visible(f"  {task.name}: {task.reason}") for task in summary.flagged)
@@ -213,6 +221,7 @@ def _describe_flagged(summary: FitSummary) -> Iterator[str]:
 
 
 def _describe_camps(summary: FitSummary, all_tasks: bool) -> Iterator[str]:
+    """Yield the lines on the camps, which are clusters of tasks with slopes or units of their own."""
     if summary.camps:
         yield f"Camps: {len(summary.camps)} groups of tasks have slopes or units of their own"
     for camp in summary.camps:
@@ -225,9 +234,11 @@ def _tasks(summary: FitSummary, all_tasks: bool) -> Iterator[str]:
     if not names:
         return
     errors = {effect.name: effect.se for effect in summary.effects}
-    varying = [name for name in names if not summary.between or summary.between.sd[name] > 0]
-    varying = [feature.name for feature in summary.shared_features if feature.name in varying] or varying
-    columns = names if all_tasks else varying[:_COLUMNS]
+    varying_names = [name for name in names if not summary.between or summary.between.sd[name] > 0]
+    varying_names = [
+        feature.name for feature in summary.shared_features if feature.name in varying_names
+    ] or varying_names
+    columns = names if all_tasks else varying_names[:_COLUMNS]
     tasks = summary.tasks if all_tasks else summary.tasks[:_TASKS]
     rows = [["", "rows", *columns]]
     for task in tasks:
@@ -236,7 +247,7 @@ def _tasks(summary: FitSummary, all_tasks: bool) -> Iterator[str]:
         rows.append([task.name, f"{task.rows:,}" if task.rows else "", *cells])
     yield "Effects of each task"
     yield from _table(rows)
-    if len(tasks) < len(summary.tasks) or len(columns) < len(varying):
+    if len(tasks) < len(summary.tasks) or len(columns) < len(varying_names):
         yield "  'dmtl summary RUN --all' and the property 'task_effects' have all tasks and effects."
 
 
@@ -251,11 +262,12 @@ def _validation(validation: Validation) -> Iterator[str]:
 
 
 def _table(rows: Sequence[Sequence[str]]) -> list[str]:
+    """Return the indented lines of a table with aligned columns."""
     return [f"  {line}".rstrip() for line in align([[*map(visible, row)] for row in rows], left=1)]
 
 
 def _number(value: float | None, error: float | None = None) -> str:
-    """Return a number to the third digit of its standard ``error``, or with four digits of its own."""
+    """Format a number up to the third significant digit of its standard ``error``, or else with four digits."""
     if value is None:
         return "-"
     unit = error / 100 if error else abs(value) / 1000
@@ -265,4 +277,5 @@ def _number(value: float | None, error: float | None = None) -> str:
 
 
 def _count(count: int, noun: str) -> str:
+    """Return a number followed by its noun, in the singular or the plural."""
     return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"

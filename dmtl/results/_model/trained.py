@@ -97,10 +97,10 @@ def load(source: str | Path | Mapping[str, Any], *, trust_code: bool = False) ->
     return load_config(source) if isinstance(source, Mapping) else Trained(Path(source), trust_code=trust_code)
 
 
-def _unpickled(number: int, kind: type[Trained]) -> Trained:
-    """Return an empty object; raise ResultsError for a newer format, before any part of it is read."""
-    checked(number, "this pickle")
-    return kind.__new__(kind)
+def _unpickled(format_number: int, cls: type[Trained]) -> Trained:
+    """Return an empty instance for pickle to fill. Raise ResultsError first if the pickle has a newer format."""
+    checked(format_number, "this pickle")
+    return cls.__new__(cls)
 
 
 class Trained:
@@ -206,7 +206,7 @@ class Trained:
 
     @property
     def facts(self) -> Facts:
-        """What the models of all tasks have in common, such as the schema of the data."""
+        """The metadata that the models of all tasks have in common, such as the schema of the data."""
         return next(iter(self._tasks.values())).facts
 
     @property
@@ -215,7 +215,7 @@ class Trained:
         return self.facts.kinds or tuple(map(str, range(self.facts.classes)))
 
     def summary(self) -> DisplayedSummary:
-        """Summarise what the run has learnt, in the names and units of the data.
+        """Summarise the results of the run, in the names and units of the data.
 
         Returns
         -------
@@ -233,7 +233,7 @@ class Trained:
 
     @cached_property
     def defence(self) -> Defence | None:
-        """What became of an attack: ``verdict``, ``sentence`` and ``ranks``; None without Byzantine ranks."""
+        """The outcome of an attack, with ``verdict``, ``sentence`` and ``ranks``, or None without Byzantine ranks."""
         from dmtl.results._defence import read_defence  # Predictions need not load the planner.
 
         return read_defence(self._folder) if (self._folder / "config.toml").exists() else None
@@ -253,8 +253,8 @@ class Trained:
     def certified(self) -> Any:
         """A pandas frame of the 95 % intervals, ``low`` to ``high``, that hold whichever ``byzantine`` tasks are wrong.
 
-        ``sign_survives`` is the most wrong tasks with which such an interval excludes zero. An effect that too few
-        tasks inform has a row of NaN, and the notes of the ``summary`` say so.
+        ``sign_survives`` is the largest number of wrong tasks for which such an interval excludes zero. An effect that
+        too few tasks inform has a row of NaN, and the notes of the ``summary`` say so.
         """
         pandas = optional_module("certified", "pandas", "pandas")
         effects = self.summary().effects
@@ -291,8 +291,8 @@ class Trained:
             The task of all rows. It may be left out if the frame has the run's column of tasks, if there is one task,
             or if all ranks have learnt the same model. A task that was not in the run gets the population model.
         interval : float, optional
-            The probability with which an interval is to hold each target, such as 0.9. With classes the interval holds
-            a probability: that of the second of two classes, and otherwise that of the predicted class.
+            The probability with which an interval is to cover each target, such as 0.9. With classes the interval
+            covers a probability: that of the second of two classes, and otherwise that of the predicted class.
         conformal : bool, default=False
             Use split conformal intervals, which hold whatever other tasks have sent. They need a fit with
             ``calibration``.
@@ -308,8 +308,8 @@ class Trained:
         Raises
         ------
         ConfigError
-            If columns are missing, if no model answers for a task, if the run cannot give that interval, or if it names
-            code that you have not trusted; see ``dmtl.load``.
+            If columns are missing, if there is no model for a task, if the run cannot give that interval, or if it
+            names code that you have not trusted; see ``dmtl.load``.
 
         Warns
         -----
@@ -323,8 +323,8 @@ class Trained:
         outputs = predict_rows(self, rows)
         bounds = None if interval is None else bound_rows(self, rows, interval, conformal, notes)
         self._warn(rows, notes)
-        is_text = not typed or (self.facts.schema and self.facts.schema.has_text_classes)
-        classes = np.array(self.classes) if is_text else _parse_classes(self.classes)
+        has_text_classes = not typed or (self.facts.schema and self.facts.schema.has_text_classes)
+        classes = np.array(self.classes) if has_text_classes else _parse_classes(self.classes)
         predictions = classes[outputs.argmax(axis=1)] if self.facts.classes else outputs
         if self.facts.schema and self.facts.schema.has_totals:
             predictions = outputs[:, 1]
@@ -398,21 +398,24 @@ class Trained:
         rows : array or sparse matrix
             The features (m, p).
         tasks : mapping of str to array of int
-            The numbers of the rows of each task.
+            The indices of the rows of each task.
         place : callable
-            Names a row by its number, for a message.
+            A function that describes the row with a given index, for error messages.
 
         Returns
         -------
         numpy.ndarray
-            Numbers (m,) or shares of classes (m, classes); NaN for a row without a task. Counts are those of an
+            Numbers (m,) or class probabilities (m, classes), with NaN for a row without a task. Counts are those of an
             exposure of 1.
         """
-        parts = [(own, compute_outputs(model, inputs)) for _, own, model, inputs in self._inputs(rows, tasks, place)]
+        task_outputs = [
+            (row_indices, compute_outputs(model, inputs))
+            for _, row_indices, model, inputs in self._inputs(rows, tasks, place)
+        ]
         shape = (rows.shape[0], self.facts.classes) if self.facts.classes else rows.shape[:1]
-        outputs = np.full(shape, np.nan, parts[0][1].dtype if parts else np.float64)
-        for own, part in parts:
-            outputs[own] = part
+        outputs = np.full(shape, np.nan, task_outputs[0][1].dtype if task_outputs else np.float64)
+        for row_indices, task_output in task_outputs:
+            outputs[row_indices] = task_output
         return outputs
 
     def model(self, task: str = "") -> Model:
@@ -448,7 +451,7 @@ class Trained:
         Returns
         -------
         torch.nn.Module
-            A new module on the processor, in evaluation mode, with the task's BatchNorm statistics. It takes a tensor
+            A new module on the CPU, in evaluation mode, with the task's BatchNorm statistics. It takes a tensor
             of rows or images as ``predict`` does, and returns their ``probabilities`` or the predicted numbers.
             Its ``networks[0]`` is the bare network, which maps ``standardise(x)`` to scores; a mixture has several.
 
@@ -539,6 +542,7 @@ class Trained:
         return ModelChoice(self._tasks)
 
     def _choose_model(self, task: str, trust_code: bool) -> Model:
+        """Return the model for a task. With ``trust_code``, it may run the code that it names without asking."""
         model = self.model(task)
         return model._replace(origin=None) if trust_code else model
 
@@ -548,22 +552,30 @@ class Trained:
         return read_given(self.facts, x, str(task), self._choice.names)
 
     def _warn(self, rows: NewRows, notes: Sequence[str]) -> None:
-        far_rows = describe_extrapolation(self.model, rows.features, rows.tasks, rows.describe_row)
-        for note in dict.fromkeys((*self._file_notes, *notes, *far_rows, *self._choice.describe_new(rows.tasks))):
-            warnings.warn(note, stacklevel=4)  # That is the caller of predict, beyond its decorator.
+        """Issue ``notes`` as warnings, with those on the folder's files, on extrapolation and on new tasks."""
+        extrapolation_notes = describe_extrapolation(self.model, rows.features, rows.tasks, rows.describe_row)
+        for note in dict.fromkeys(
+            (*self._file_notes, *notes, *extrapolation_notes, *self._choice.describe_new(rows.tasks))
+        ):
+            warnings.warn(note, stacklevel=4)  # This level is the caller of predict, past its decorator.
 
     def _inputs(
         self, rows: Mat, tasks: _RowsByTask, describe_row: Callable[[int], str]
     ) -> Iterator[tuple[str, NDArray[np.int64], Model, Mat]]:
-        """Yield each task with the numbers of its rows, its model, and these rows as that model reads them."""
-        for task, own in tasks.items():
+        """Yield each task with the indices of its rows, its model, and these rows as the inputs of that model."""
+        for task, indices in tasks.items():
             model = self.model(task)
-            part = rows if len(own) == rows.shape[0] else rows[own]
-            yield task, own, model, model_inputs(model, part, lambda row: describe_row(int(own[row])))  # noqa: B023
+            x = rows if len(indices) == rows.shape[0] else rows[indices]
+            yield (
+                task,
+                indices,
+                model,
+                model_inputs(model, x, lambda row: describe_row(int(indices[row]))),  # noqa: B023
+            )
 
 
 def choice_of(run: Trained) -> ModelChoice:
-    """Return the models of a run, and the rule by which one of them answers for a task."""
+    """Return the object that holds the models of a run and chooses the one that predicts for a task."""
     return run._choice
 
 
@@ -592,7 +604,7 @@ def _parse_classes(names: tuple[str, ...]) -> Any:
 
 
 def check_interval(run: Trained, level: float | None, conformal: bool) -> None:
-    """Raise ConfigError unless the run can give such intervals."""
+    """Raise ConfigError unless ``level`` is a probability or None, and ``conformal`` suits it and the run's target."""
     if level is None:
         if conformal:
             raise ConfigError("conformal intervals need a level. Give an interval too, such as 0.9.")
@@ -605,60 +617,72 @@ def check_interval(run: Trained, level: float | None, conformal: bool) -> None:
 
 
 def bound_rows(run: Trained, rows: NewRows, level: float, conformal: bool, notes: list[str]) -> dict[str, Vec]:
-    """Return the columns ``low`` and ``high``, NaN for a row without a task; add to ``notes``."""
+    """Return the interval ends ``low`` and ``high`` of new rows, with NaN for a row without a task.
+
+    ``level`` is the coverage probability. Remarks on the intervals are appended to ``notes``.
+    """
     from dmtl.results._model.intervals import Calibration, posterior_bounds, variance_of_gaps
 
     low, high = np.full((2, rows.features.shape[0]), np.nan)
     exposure = np.ones(len(low)) if rows.exposure is None else rows.exposure
     calibration = Calibration(run._tasks, run._record, level) if conformal else None
-    for task, own, model, inputs in run._inputs(rows.features, rows.tasks, rows.describe_row):
+    for task, row_indices, model, inputs in run._inputs(rows.features, rows.tasks, rows.describe_row):
         if calibration:
             name = task or model.facts.label
-            low[own], high[own] = calibration.bounds(name, compute_outputs(model, inputs) * exposure[own])
+            low[row_indices], high[row_indices] = calibration.bounds(
+                name, compute_outputs(model, inputs) * exposure[row_indices]
+            )
         else:
             design = design_matrix(model, inputs)
-            unknown = variance_of_gaps(model, rows.features[own], notes) if model.own else 0.0
-            low[own], high[own] = posterior_bounds(model, design, exposure[own], level, unknown)
+            imputation_variance = variance_of_gaps(model, rows.features[row_indices], notes) if model.own else 0.0
+            low[row_indices], high[row_indices] = posterior_bounds(
+                model, design, exposure[row_indices], level, imputation_variance
+            )
     notes += calibration.notes if calibration else []
     return {"low": low + rows.offset, "high": high + rows.offset}
 
 
 def _with_kind_of_method(models: dict[str, Model], folder: Path) -> dict[str, Model]:
-    """Return the models with their method, from the settings in the folder where their files do not record it."""
+    """Return the models with the facts about their method, read from the folder's settings if their files lack them."""
     if next(iter(models.values())).facts.method:
         return models
     config = read_config(folder)
     algorithm = config.get("algorithm")
     method = str(algorithm.get("name", "")) if isinstance(algorithm, dict) else ""
-    one_model = trains_one_model(method, config.get("private", ""))
-    known = {"method": method, "one_model": one_model, "ranks": int(config.get("ranks", 0))}
-    return {name: model._replace(facts=msgspec.structs.replace(model.facts, **known)) for name, model in models.items()}
+    has_one_model = trains_one_model(method, config.get("private", ""))
+    method_facts = {"method": method, "one_model": has_one_model, "ranks": int(config.get("ranks", 0))}
+    return {
+        name: model._replace(facts=msgspec.structs.replace(model.facts, **method_facts))
+        for name, model in models.items()
+    }
 
 
 def linear_form(model: Model) -> tuple[Mat, Vec] | None:
-    """Return slopes (p, outputs) and intercepts (outputs,) in the units of the data; None for other models."""
+    """Return a linear model's slopes (p, outputs) and intercepts (outputs,) in the units of the data, or else None."""
     facts = model.facts
     w = weighted_sum(model.shares, list(model.models))
-    outputs = len(w) // (facts.columns + 1)
-    if facts.mapping or facts.layers or len(w) != outputs * (facts.columns + 1):
+    output_count = len(w) // (facts.columns + 1)
+    if facts.mapping or facts.layers or len(w) != output_count * (facts.columns + 1):
         return None
-    matrix: Mat = facts.unit * w.reshape(-1, outputs)
+    matrix: Mat = facts.unit * w.reshape(-1, output_count)
     slopes: Mat = matrix[:-1] / model.deviation[:, None]
     return slopes, facts.level + matrix[-1] - model.mean @ slopes
 
 
 def _coefficients(model: Model) -> dict[str, float]:
-    """Return the parameters by name; a linear model is converted to the units of the data."""
+    """Return a model's parameters by name. Those of a linear model are converted to the units of the data."""
     facts = model.facts
-    linear = linear_form(model)
-    if linear is None:
-        return {f"w{number}": float(value) for number, value in enumerate(weighted_sum(model.shares, [*model.models]))}
+    slopes_and_intercepts = linear_form(model)
+    if slopes_and_intercepts is None:
+        return {f"w{index}": float(value) for index, value in enumerate(weighted_sum(model.shares, [*model.models]))}
     names: Sequence[str] = facts.features or [f"x{column}" for column in range(facts.columns)]
-    slopes, intercepts = linear
-    outputs = len(intercepts)
-    kinds = [f" ({kind})" for kind in facts.kinds] if outputs > 1 and facts.kinds else [""] * outputs
+    slopes, intercepts = slopes_and_intercepts
+    output_count = len(intercepts)
+    class_suffixes = (
+        [f" ({label})" for label in facts.kinds] if output_count > 1 and facts.kinds else [""] * output_count
+    )
     coefficients = dict[str, float]()
-    for output, kind in enumerate(kinds):
-        coefficients |= {f"{name}{kind}": float(slopes[row, output]) for row, name in enumerate(names)}
-        coefficients[f"intercept{kind}"] = float(intercepts[output])
+    for output, label in enumerate(class_suffixes):
+        coefficients |= {f"{name}{label}": float(slopes[row, output]) for row, name in enumerate(names)}
+        coefficients[f"intercept{label}"] = float(intercepts[output])
     return coefficients

@@ -1,4 +1,4 @@
-"""What a fit records about the tasks of one process: the errors on their held-out rows, and their calibration."""
+"""Recording the fit of one process's tasks: the errors on their held-out rows, and their conformity scores."""
 
 from __future__ import annotations
 
@@ -30,11 +30,15 @@ from dmtl.tasks.rows import weighted_sum
 __all__ = ["Described", "HeldOut", "add_note", "add_scores", "describe_fit", "has_counts", "predict_test_rows"]
 
 _SMALLEST = 1e-12
-"""Least probability or expected count in a logarithm."""
+"""The smallest probability or expected count whose logarithm is taken."""
 
 
 class HeldOut(NamedTuple):
-    """Held-out rows of one task, with what three ways to learn predict: (t,), or (t, classes)."""
+    """The t held-out rows of one task, with their predictions, which have the shape (t,) or (t, classes).
+
+    ``model`` has the predictions of the fitted method. The baseline ``alone`` is fitted to the task's own rows, and
+    ``pooled`` to the rows of all tasks. A baseline that was not fitted is None.
+    """
 
     targets: Vec
     weights: Vec
@@ -44,28 +48,28 @@ class HeldOut(NamedTuple):
 
 
 class Described(NamedTuple):
-    """The models of one process by their tasks, and its record."""
+    """The models of one process by the names of their tasks, and the record of their fit."""
 
     models: dict[str, Model]
     record: FitRecord
 
 
 def describe_fit(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Described:
-    """Return the result of a finished run, with the cross-validated errors if its method has fitted the folds."""
+    """Return the models and the record of a finished run, with cross-validated errors if it has fitted the folds."""
     models = {}
     tasks = {}
-    validated: dict[str, NodeState] = {}
-    wild_counts: list[str] = []
+    states_by_task: dict[str, NodeState] = {}
+    count_warnings: list[str] = []
     for node, state in zip(nodes, states, strict=True):
         if model := model_of(plan, node, state):
             label = model.facts.label
             models[label] = model
             tasks[label] = TaskRecord(digest_model(model), calibration=_calibrate(plan, node, state))
-            validated[label] = state
-            wild_counts += describe_wild_counts(model, node.task)
-    held_out = _predict_folds(plan.algorithm, validated) if isinstance(plan.algorithm, Gossip) else {}
-    # A method of str would return a plain text, without the advice that each entry point spells in its own way.
-    sentences = (*dict.fromkeys(wild_counts), *plan.pool.notes, *plan.notes)
+            states_by_task[label] = state
+            count_warnings += describe_wild_counts(model, node.task)
+    held_out = _predict_folds(plan.algorithm, states_by_task) if isinstance(plan.algorithm, Gossip) else {}
+    # The methods of str would return plain text and lose the advice, which each entry point shows in its own syntax.
+    sentences = (*dict.fromkeys(count_warnings), *plan.pool.notes, *plan.notes)
     notes = (store(note if note.endswith(".") else note + ".") for note in sentences)
     record = FitRecord(notes=tuple(notes), tasks=tasks)
     folds = plan.config.algorithm.get("validation_folds", 0) if held_out else 0
@@ -73,26 +77,33 @@ def describe_fit(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState])
 
 
 def _predict_folds(algorithm: Gossip, states: dict[str, NodeState]) -> dict[str, list[HeldOut]]:
+    """Return each task's predictions for its held-out rows, from the folds that the mixed model has fitted."""
     session = algorithm.session
     held_out: dict[str, list[HeldOut]] = {label: [] for label in states}
-    for number, fold in enumerate(subset for subset in session.subsets if subset.kind == "fold"):
+    for fold_index, fold in enumerate(subset for subset in session.subsets if subset.kind == "fold"):
         baselines = complete_baselines([fold.own_tasks[state.view.rank] for state in states.values()])
         for (label, state), baseline in zip(states.items(), baselines, strict=True):
             rows = fold.test_rows[state.view.rank]()
             if len(rows.targets):
-                together = rows.predict(state.model.fold_models[number])
-                alone = rows.predict(session.to_classes @ baseline)
-                pooled = None if fold.pooled is None else rows.predict(session.to_classes @ fold.pooled)
-                held_out[label].append(HeldOut(rows.targets, rows.weights, together, alone, pooled))
+                model_predictions = rows.predict(state.model.fold_models[fold_index])
+                alone_predictions = rows.predict(session.to_classes @ baseline)
+                pooled_predictions = None if fold.pooled is None else rows.predict(session.to_classes @ fold.pooled)
+                held_out[label].append(
+                    HeldOut(rows.targets, rows.weights, model_predictions, alone_predictions, pooled_predictions)
+                )
     return held_out
 
 
-def add_scores(record: FitRecord, held_out: dict[str, list[HeldOut]], folds: int, counts: bool) -> FitRecord:
-    """Return the record with each task's errors over all its folds; ``counts``: the loss is one of counts."""
-    scored = {name: _score_task(record.tasks[name], own, counts) for name, own in held_out.items() if own}
-    if not scored:
+def add_scores(record: FitRecord, held_out: dict[str, list[HeldOut]], folds: int, is_count_loss: bool) -> FitRecord:
+    """Return the record with each task's errors over all its folds. ``is_count_loss`` adds the deviance."""
+    scored_tasks = {
+        name: _score_task(record.tasks[name], task_folds, is_count_loss)
+        for name, task_folds in held_out.items()
+        if task_folds
+    }
+    if not scored_tasks:
         record = add_note(record, "There is no cross-validated error: no task here has enough rows to hold some out.")
-    return replace(record, folds=folds, tasks=record.tasks | scored)
+    return replace(record, folds=folds, tasks=record.tasks | scored_tasks)
 
 
 def add_note(record: FitRecord, note: str) -> FitRecord:
@@ -106,21 +117,23 @@ def has_counts(plan: Plan) -> bool:
 
 
 def predict_test_rows(node: Node, state: NodeState) -> Mat:
-    """Return what a rank's model predicts for its test rows."""
+    """Return the predictions of a rank's model for its test rows."""
     models, shares = node.algorithm.predictors(state.model)
     task: Any = node.task
     return weighted_sum(shares, [task.predictions(model) for model in models])
 
 
 def _calibrate(plan: Plan, node: Node, state: NodeState) -> tuple[float, ...]:
-    """Return the conformity scores of a rank's test rows, ascending; none for classes."""
+    """Return the sorted conformity scores of a rank's test rows. A classifier has none."""
     if not plan.config.test or plan.pool.classes:
         return ()
     targets = true_targets(plan.dataset(node.view.rank))
     return tuple(np.sort(conformity_scores(targets, predict_test_rows(node, state), has_counts(plan))).tolist())
 
 
-def _score_task(record: TaskRecord, folds: Sequence[HeldOut], counts: bool) -> TaskRecord:
+def _score_task(record: TaskRecord, folds: Sequence[HeldOut], is_count_loss: bool) -> TaskRecord:
+    """Return a task's record with the errors of the model and of both baselines, over the rows of all ``folds``."""
+
     def join(name: str) -> Any:
         parts = [getattr(fold, name) for fold in folds]
         return None if any(part is None for part in parts) else np.concatenate(parts).astype(np.float64)
@@ -128,27 +141,38 @@ def _score_task(record: TaskRecord, folds: Sequence[HeldOut], counts: bool) -> T
     rows = HeldOut(*map(join, HeldOut._fields))
     if not rows.weights.any():
         return record
-    ways = rows.model, rows.alone, rows.pooled
-    model, alone, pooled = ({} if way is None else _errors(rows.targets, way, rows.weights, counts) for way in ways)
+    prediction_sets = rows.model, rows.alone, rows.pooled
+    model_errors, alone_errors, pooled_errors = (
+        {} if predictions is None else _errors(rows.targets, predictions, rows.weights, is_count_loss)
+        for predictions in prediction_sets
+    )
     return replace(
         record,
         rows=len(rows.targets),
         weight=float(rows.weights.sum()),
-        scores=tuple(Score(metric, error, alone.get(metric), pooled.get(metric)) for metric, error in model.items()),
+        scores=tuple(
+            Score(metric, error, alone_errors.get(metric), pooled_errors.get(metric))
+            for metric, error in model_errors.items()
+        ),
         classes=score_classes(rows.model, rows.targets, rows.weights) if rows.model.ndim == 2 else None,
     )
 
 
-def _errors(targets: Vec, predictions: Mat, weights: Vec, counts: bool) -> dict[str, float]:
+def _errors(targets: Vec, predictions: Mat, weights: Vec, is_count_loss: bool) -> dict[str, float]:
+    """Return the weighted errors by their names: log loss and error rate, deviance and RMSE, or only the RMSE."""
+
     def mean(values: NDArray[Any]) -> float:
         return float(np.average(values, weights=weights))
 
     if predictions.ndim == 2:
         labels = targets.astype(np.int64)
-        of_truth = np.maximum(predictions[np.arange(len(labels)), labels], _SMALLEST)
-        return {"log loss": mean(-np.log(of_truth)), "error rate": mean(predictions.argmax(axis=1) != labels)}
+        true_class_probabilities = np.maximum(predictions[np.arange(len(labels)), labels], _SMALLEST)
+        return {
+            "log loss": mean(-np.log(true_class_probabilities)),
+            "error rate": mean(predictions.argmax(axis=1) != labels),
+        }
     rmse = {"RMSE": mean((predictions - targets) ** 2) ** 0.5}
-    if not counts:
+    if not is_count_loss:
         return rmse
-    expected = np.maximum(predictions, _SMALLEST)
-    return {"deviance": 2 * mean(xlogy(targets, targets / expected) - targets + expected), **rmse}
+    expected_counts = np.maximum(predictions, _SMALLEST)
+    return {"deviance": 2 * mean(xlogy(targets, targets / expected_counts) - targets + expected_counts), **rmse}
