@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Model
+from dmtl.formats._run_files import choose_files
 from dmtl.results._model.model_file import pack_model
 from dmtl.results.checkpoints import Origin, checkpoint, pack_state
 
-__all__ = ["final_members"]
+__all__ = ["final_members", "keep_unchanged_members"]
 
 
 def final_members(
@@ -29,3 +31,19 @@ def final_members(
         yield f"rank-{rank:04d}.npz", pack_state(final_checkpoint, Origin(plan.run_identity, state.view.rank))
         if model_bytes := pack_model(plan, node, state, models.get(plan.label(rank)) if models else None):
             yield f"rank-{rank:04d}.safetensors", model_bytes
+
+
+def keep_unchanged_members(
+    folder: Path, nodes: Sequence[Node], states: Sequence[NodeState]
+) -> Iterator[tuple[str, bytes]]:
+    """Yield the stored files of the nodes that ``final_members`` leaves out because their states have not changed.
+
+    Readers take only the files of a run's latest start, so a start that changes nothing stores these again.
+    """
+    pairs = zip(nodes, states, strict=True)
+    ranks = [node.view.rank for node, state in pairs if node.algorithm._shorten_final(state.model) is None]
+    stored_members = choose_files(folder).members if ranks else {}
+    for rank in ranks:
+        for name in (f"rank-{rank:04d}.npz", f"rank-{rank:04d}.safetensors"):
+            if name in stored_members:
+                yield name, stored_members[name].read()

@@ -28,7 +28,7 @@ from dmtl.legacy.keys import of_round
 from dmtl.results._defence_table import Influence
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, ClassScores, score_classes
 from dmtl.results.claim import check_successor
-from dmtl.results.final import final_members
+from dmtl.results.final import final_members, keep_unchanged_members
 from dmtl.results.folder import environment, writing
 from dmtl.tasks.rows import RowTask, weighted_sum
 
@@ -241,7 +241,9 @@ def finish_all(
         return {"event": "end", "round": state.view.round, **results, "seconds": seconds}
 
     with writing(files.folder):
-        files.add_all(final_members(recorders[0]._plan, [recorder._node for recorder in recorders], states, models))
+        nodes = [recorder._node for recorder in recorders]
+        files.add_all(keep_unchanged_members(files.folder, nodes, states))
+        files.add_all(final_members(recorders[0]._plan, nodes, states, models))
         files.sync()
         files.log_all((state.view.rank, build_end_event(recorder, state)) for recorder, state in pairs)
 
