@@ -51,7 +51,7 @@ def _is_left_to_auto(log: Settings, method: Laplacian, facts: Situation) -> bool
     config = log.config
     if not (is_auto(config) and config.personalise and true_format(config) >= FIRST_FORMAT_WITH_LEARNT_STRENGTH):
         return False
-    if method != Laplacian() or log.find_stated(_STRENGTH) is not None or config.tune or config.stop:
+    if method != Laplacian() or log.find_stated(_STRENGTH) is not None or config.tune:
         return False
     topology = facts.network.topology
     if all(len(topology.sources(rank)) <= 2 for rank in range(topology.size)):
