@@ -300,6 +300,8 @@ def _convert(value: Any, hint: Any, setting_name: str) -> Any:
         typed_value = msgspec.convert(value, hint, strict=False)
     except msgspec.ValidationError as error:
         reason = str(error).replace("`", "")
+        if float in allowed_types and (words := [word for option in allowed_types for word in typing.get_args(option)]):
+            reason = f"it must be a float, or {' or '.join(map(str, words))}"
         raise ConfigError(f"{setting_name}. {reason[0].upper()}{reason[1:]}.") from None
     if isinstance(typed_value, int) and abs(typed_value) > LARGEST:
         raise ConfigError(f"{setting_name}. It is at most {LARGEST:,}.")
