@@ -60,7 +60,8 @@ def test_a_default_fit_gathers_little_sends_little_and_stores_little(shared_job,
     assert len(logs) == len(traces) == PROCESSES
     for calls in logs:
         gathers = [index for index, name in enumerate(calls) if "gather" in name.lower()]
-        assert len(gathers) <= 20
+        assert 0 < calls.count("Allgather") <= 20  # Each gathers lengths, and one more call gathers the bytes.
+        assert len(gathers) <= 2 * calls.count("Allgather")
         assert max(gathers) < calls.index("round 0")
         assert set(calls[calls.index("round 0") + 1 : calls.index("end of learning")]) <= POINT_TO_POINT
     for lines in traces:

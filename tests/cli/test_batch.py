@@ -425,7 +425,15 @@ def test_jobs_of_an_array_write_one_table_at_the_same_time_under_each_scheduler(
     assert dmtl("study", "study.toml", "--out", "alone", "--jobs", "1").code == 0
     assert results("shared") == results("alone")
     written = {path.name for path in Path("shared").iterdir()}
-    assert written == {"curves", "results.csv", "study.json", "runs-1.jsonl", "runs-2.jsonl", "runs-3.jsonl"}
+    assert written == {
+        "curves",
+        "results.csv",
+        "study.json",
+        "table-notes.txt",
+        "runs-1.jsonl",
+        "runs-2.jsonl",
+        "runs-3.jsonl",
+    }
 
 
 @pytest.mark.parametrize(

@@ -116,7 +116,9 @@ def test_a_rank_of_an_mpi_job_that_was_cut_off_still_writes_its_model_and_the_ex
 
 
 def test_ranks_without_messages_that_terminate_in_different_rounds_all_write_their_models(tmp_path):
-    process = dmtl("launch", "-n", "2", "--", "--data", "synthetic", "--algorithm", "local", "--out", str(tmp_path))
+    process = dmtl(
+        "launch", "-n", "2", "--", "--data", "synthetic", "--algorithm", "local:exact=false", "--out", str(tmp_path)
+    )
     _, printed = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 0, printed
     first, second = (events(tmp_path, rank)[-1] for rank in range(2))

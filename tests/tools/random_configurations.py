@@ -124,7 +124,7 @@ class Draw:
     def _draw_component(self, kind: str) -> Settings:
         name = self.one_of(names(kind))
         if (name == "torch" or (kind == "data" and name not in SMALL)) and not self.chance(0.003):  # they take long
-            name = names(kind)[-2]
+            name = "synthetic" if kind == "data" else names(kind)[-2]
         spec: Settings = {"name": name, **SMALL.get(name, {})}
         component = find(kind, name)
         given = fields(component) if is_dataclass(component) else ()

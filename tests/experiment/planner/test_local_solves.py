@@ -32,7 +32,7 @@ def train(**settings):
         ({"algorithm": "laplacian:solver=gradient"}, "gradient"),
         ({"algorithm": "laplacian:step_size=0.1"}, "gradient"),
         ({"task": "least-squares:batch=2"}, "gradient"),
-        ({"data": "digits", "partition": "shards"}, "gradient"),
+        ({"data": "digits", "partition": "shards", "algorithm": "laplacian:strength=1"}, "gradient"),
         ({"format": 9}, "gradient"),
     ],
 )
