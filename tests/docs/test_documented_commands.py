@@ -19,10 +19,12 @@ import dmtl as package
 from dmtl.data import Dataset
 from dmtl.tasks import LeastSquares
 from tests.support.commands import dmtl
-from tests.support.pages import ROOT, blocks
+from tests.support.pages import ROOT, TUTORIALS, blocks
 
 TEXTS = {
-    path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"))
+    path.relative_to(ROOT).as_posix(): path.read_text("utf-8")
+    for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"))
+    if path not in TUTORIALS
 }
 ELSEWHERE = {
     "run --data exam --ranks 4": "65 tasks on four processes: tests/mpi/test_groups.py",

@@ -11,7 +11,7 @@ import pytest
 from tests.support.commands import dmtl
 from tests.support.pages import CHINESE, MNIST_TUTORIAL, ROOT, TUTORIALS, blocks, differences, follow, pictures
 
-LONG = ("byzantine-ranks", "pytorch-loop")
+LONG = ("pytorch-loop",)
 """tutorials that take a minute or more"""
 
 
@@ -56,7 +56,7 @@ def quoted(page: str) -> set[str]:
 
 @pytest.mark.parametrize("path", [*TUTORIALS, MNIST_TUTORIAL], ids=lambda path: path.stem)
 def test_the_text_of_a_tutorial_quotes_numbers_that_its_blocks_have(path):
-    page = path.read_text("utf-8")
+    page = re.sub(r"Python 3\.\d+", "Python", path.read_text("utf-8"))
     assert quoted(page) <= {number for block in blocks(page) for number in re.findall(r"\d+\.\d+", block.text)}
 
 

@@ -39,7 +39,7 @@ __all__ = [
 ROOT = Path(__file__).parents[2]
 MNIST_TUTORIAL = ROOT / "docs/tutorials/mnist.md"
 """It needs MNIST in one of the usual folders, so the tests follow it on made-up images only."""
-TUTORIALS = sorted({*(ROOT / "docs/tutorials").glob("*.md")} - {MNIST_TUTORIAL})
+TUTORIALS = sorted({ROOT / "docs/start.md", *(ROOT / "docs/tutorials").glob("*.md")} - {MNIST_TUTORIAL})
 CHINESE = {
     ROOT / page: ROOT / chinese
     for page, chinese in {
@@ -50,7 +50,7 @@ CHINESE = {
 """page -> its translation, which has the same blocks"""
 _BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 _NUMBER = re.compile(r"(\d+(?:\.\d+)?(?:e[-+]?\d+)?)")
-_PICTURE = re.compile(r"\]\((images/[^)]+)\)")
+_PICTURE = re.compile(r"\]\(((?:tutorials/)?images/[^)]+)\)")
 _PROGRESS = re.compile(
     r"^dmtl: (round \d+( of \d+)?, loss .+|this run goes on .*|.* has stopped moving: .*|.* \(\d+ s\))\n", re.MULTILINE
 )

@@ -1,10 +1,10 @@
-"""Install dmtl into an empty environment, and follow the README, Start and the tutorials there.
+"""Install dmtl into an empty environment, and follow the README and the tutorials there.
 
     python tests/tools/installed_manual.py dist/dmtl-VERSION-py3-none-any.whl
     python tests/tools/installed_manual.py git+file://localhost$PWD --pages start table-of-sites
 
 The environment gets the extras that Start names. A tutorial that imports PyTorch is followed only with --also, which
-names what else to install. A tutorial must print what it shows; the commands of the two other pages must succeed.
+names what else to install. A tutorial must print what it shows; the commands of the README must succeed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from benchmarks.harness import parser
 from tests.support.pages import ROOT, TUTORIALS, blocks, differences, follow, typed
 
-PAGES = {"readme": ROOT / "README.md", "start": ROOT / "docs/start.md", **{path.stem: path for path in TUTORIALS}}
+PAGES = {"readme": ROOT / "README.md", **{path.stem: path for path in TUTORIALS}}
 
 
 def faults(path: Path, folder: Path, installed: Path) -> Iterator[str]:
