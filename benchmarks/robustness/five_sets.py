@@ -17,7 +17,6 @@ from collections.abc import Sequence
 from itertools import product
 from pathlib import Path
 from time import process_time
-from typing import Any
 
 import numpy as np
 from sklearn.metrics import roc_auc_score
@@ -26,7 +25,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import dmtl
 from benchmarks.harness import ROOT, parser, say, table
-from benchmarks.robustness.tuned_server import CENTRAL_FITS, measure_test_errors
+from benchmarks.robustness.tuned_server import CENTRAL_FITS, measure_test_errors, read_tasks
 from benchmarks.runner.results import digest_sources, replace_file
 from dmtl.data import Dataset
 
@@ -38,18 +37,12 @@ ATTACKS = {
     ALONE: (),
     **dict.fromkeys(CENTRAL_FITS, ()),
     "auto": ("label-flip", "forge"),
-    "empirical-bayes": ("label-flip", "alie", "fang-trim"),
-    "laplacian:strength=auto/median": ("label-flip", "alie", "ipm", "fang-trim"),
+    "empirical-bayes": ("alie", "fang-trim"),
+    "laplacian:strength=auto/median": ("ipm", "fang-trim"),
 }
 """Each method, with its screen after a slash, and the attacks that reach its models."""
 RUNS = [(method, attack) for method, attacks in ATTACKS.items() for attack in ("none", *attacks)]
 HEAD = ("set", "seed", "method", "attack", "error", "honest used", "Byzantine used", "seconds")
-
-
-def read_tasks(settings: dict[str, Any], standardise: str) -> list[Dataset]:
-    """Return the training and test rows of each task, as the runs with these settings divide them."""
-    plan = dmtl.plan(dmtl.load(settings | {"algorithm": "local", "standardise": standardise}))
-    return [plan.dataset(rank) for rank in range(plan.topology.size)]
 
 
 def measure_ranking_errors(tasks: Sequence[Dataset], models: np.ndarray) -> np.ndarray:

@@ -27,7 +27,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 import dmtl
 from benchmarks.harness import alternated, parser, planned, spread, table
 from benchmarks.robustness.personalised import evaluate
-from benchmarks.robustness.real_tables import RANKS, TABLES, draw_tasks
+from benchmarks.robustness.real_tables import RANKS, draw_tasks
 from dmtl.core.types import Block, Inbox, Task, View
 
 Settings = dict[str, Any]
@@ -37,12 +37,11 @@ SIX_NEIGHBOURS = "random-regular:d=6"
 FALSE_VOTES = "benchmarks.robustness.learnt_strength:FalseVotes"
 ATTACKS = ("sign-flip", "hug", "push", f"{FALSE_VOTES}:vote=-100", f"{FALSE_VOTES}:vote=100")
 COLUMNS: dict[str, tuple[Settings, Sequence[str]]] = {
-    "`strength=1 --screen median`": ({"algorithm": "laplacian", "screen": "median", "rounds": 100}, ()),
-    "`strength=auto`": ({"algorithm": LEARNT}, ()),
-    "with `--screen median`": ({"algorithm": LEARNT, "screen": "median"}, ()),
-    "the same under attack": ({"algorithm": LEARNT, "screen": "median"}, ATTACKS),
-    "`--screen auto`": ({"algorithm": "laplacian", "screen": "auto"}, ()),
-    "that under attack": ({"algorithm": "laplacian", "screen": "auto"}, ATTACKS[:3]),
+    "median, `strength=1`": ({"algorithm": "laplacian", "screen": "median", "rounds": 100}, ()),
+    "no screen": ({"algorithm": LEARNT}, ()),
+    "median": ({"algorithm": LEARNT, "screen": "median"}, ()),
+    "median, attacked": ({"algorithm": LEARNT, "screen": "median"}, ATTACKS),
+    "`--screen auto`, attacked": ({"algorithm": "laplacian", "screen": "auto"}, ATTACKS[:3]),
 }
 GENERATED: dict[str, Settings] = {
     "three clusters": {"data": "synthetic:rows=30"},
@@ -75,16 +74,14 @@ def measure_ratio(draw: Settings, method: Settings, attacks: Sequence[str]) -> f
     settings = {"topology": SIX_NEIGHBOURS, "force": True} | method | draw
     groups = [[{"ranks": sorted(attackers), "attack": attack}] for attack in attacks] or [[]]
     error = max(measure_error(settings | {"byzantine": group}, attackers) for group in groups)
-    return error / measure_error(settings | {"algorithm": "local:best=true", "screen": "average"}, attackers)
+    return error / measure_error(draw | {"algorithm": "local:best=true", "rounds": 1}, attackers)
 
 
 def tabulate_errors(seeds: Sequence[int], folder: Path) -> str:
     """Return the table of errors, with a row for each kind of tasks."""
-    real = [draw_tasks(name, seed, folder / f"{name}{seed}.npz") for name in TABLES for seed in seeds]
+    real = [draw_tasks(name, seeds[0], folder / f"{name}.npz") for name in ("Produc", "USSeatBelts")]
     kinds = {
-        "six real tables": real,
-        "six real tables on a ring": [draw | {"topology": "ring"} for draw in real[:: len(seeds)]],
-        "two of them for 1,000 rounds": [draw | {"rounds": 1000} for draw in real[:: 3 * len(seeds)]],
+        "two real tables, 1,000 rounds": [draw | {"rounds": 1000} for draw in real],
         **{name: [data | {"ranks": RANKS, "seed": seed} for seed in seeds] for name, data in GENERATED.items()},
     }
     rows = []

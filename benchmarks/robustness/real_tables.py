@@ -25,6 +25,7 @@ import dmtl
 from benchmarks.accuracy.grouped_sets import build
 from benchmarks.harness import parser, table
 from benchmarks.robustness.personalised import evaluate
+from benchmarks.robustness.tuned_server import fit_all_tasks, measure_test_errors, read_tasks
 
 RANKS = 10
 ROUNDS = 100
@@ -44,12 +45,12 @@ LEAD = "benchmarks.robustness.empirical_bayes:Lead"
 METHODS = {
     "laplacian": ("push", "hug", "sign-flip"),
     "laplacian/median": ("push", "hug", "sign-flip"),
+    "laplacian:strength=auto/median": ("push", "hug", "sign-flip"),
     "laplacian/auto": ("push", "hug", IMPOSTORS),
     "empirical-bayes": ("push", "forge:aim=pull", LEAD),
 }
 """Each method, with its screen after a slash, and the attacks that it meets."""
-LENGTHS = (2, 5, 10, 30)
-HEAD = ("seed", "method", "topology", "share", "attack", "rounds", "ratio", "before personalising")
+HEAD = ("seed", "method", "topology", "share", "attack", "ratio")
 
 Settings = dict[str, Any]
 
@@ -71,40 +72,39 @@ def draw_tasks(name: str, seed: int, path: Path) -> Settings:
     return {"data": str(path), "partition": "natural", "task": "least-squares", "seed": seed}
 
 
-def list_runs() -> Iterator[tuple[str, str, int, str, int]]:
-    """Yield the method, topology, Byzantine percentage, attack and rounds of each run."""
+def list_runs() -> Iterator[tuple[str, str, int, str]]:
+    """Yield the method, topology, Byzantine percentage and attack of each run."""
     for method, attacks in METHODS.items():
         for share, attack in [(0, "none"), *product(SHARES, attacks)]:
-            yield from ((method, topology, share, attack, ROUNDS) for topology in TOPOLOGIES)
-            if share <= SHARES[0]:
-                yield from ((method, "six neighbours", share, attack, rounds) for rounds in LENGTHS)
+            yield from ((method, topology, share, attack) for topology in TOPOLOGIES)
 
 
-def measure_errors(settings: Settings, attackers: list[int]) -> np.ndarray:
-    """Return the mean test RMSE of the honest ranks, after and before personalising."""
+def measure_error(settings: Settings, attackers: list[int]) -> float:
+    """Return the mean test RMSE of the honest ranks."""
     try:
-        ranks = evaluate(settings, attackers)
+        return float(np.mean([rank["test_rmse"] for rank in evaluate(settings, attackers)]))
     except dmtl.DivergedError:
-        return np.full(2, math.inf)
-    return np.mean([(rank["test_rmse"], rank.get("method_test_rmse", rank["test_rmse"])) for rank in ranks], axis=0)
+        return math.inf
 
 
 def measure_draw(data: Settings) -> Iterator[list[str]]:
-    """Yield the row of each run on one draw of the tasks."""
+    """Yield the rows of the server and of each run on one draw of the tasks."""
     order = np.random.default_rng(data["seed"]).permutation(RANKS).tolist()
     local_errors = [rank["test_rmse"] for rank in evaluate(data | {"algorithm": "local:best=true"}, ())]
-    for method, topology, share, attack, rounds in list_runs():
+    tasks = read_tasks(data, "common")
+    ratio = measure_test_errors(tasks, fit_all_tasks(tasks)).mean() / np.mean(local_errors)
+    yield [str(data["seed"]), "server", "none", "0", "none", f"{ratio:.4g}"]
+    for method, topology, share, attack in list_runs():
         attackers = sorted(order[: RANKS * share // 100])
         algorithm, _, screen = method.partition("/")
-        settings = data | {"algorithm": algorithm, "topology": TOPOLOGIES[topology], "rounds": rounds}
+        settings = data | {"algorithm": algorithm, "topology": TOPOLOGIES[topology], "rounds": ROUNDS}
         if screen:
             settings["screen"] = screen
         if attackers:
             settings["byzantine"] = [{"ranks": attackers, "attack": attack}]
-        alone = np.delete(local_errors, attackers).mean()
-        ratios = measure_errors(settings, attackers) / alone
+        ratio = measure_error(settings, attackers) / np.delete(local_errors, attackers).mean()
         label = {IMPOSTORS: "impostors", LEAD: "lead"}.get(attack, attack)
-        yield [*map(str, (data["seed"], method, topology, share, label, rounds)), *(f"{one:.4g}" for one in ratios)]
+        yield [str(data["seed"]), method, topology, str(share), label, f"{ratio:.4g}"]
 
 
 def main() -> None:

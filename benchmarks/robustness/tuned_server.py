@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache, partial
+from typing import Any
 
 import numpy as np
 
+import dmtl
 from benchmarks.robustness.server import Server
 from dmtl.data import Dataset
 
@@ -23,6 +25,12 @@ FACTOR = 4.0
 MAX_MOVES = 10
 
 Fit = Callable[[Server], np.ndarray]
+
+
+def read_tasks(settings: dict[str, Any], standardise: str) -> list[Dataset]:
+    """Return the training and test rows of each task, as the runs with these settings divide them."""
+    plan = dmtl.plan(dmtl.load(settings | {"algorithm": "local", "standardise": standardise}))
+    return [plan.dataset(rank) for rank in range(plan.topology.size)]
 
 
 def solve_least_squares(server: Server, common: np.ndarray, own: np.ndarray) -> tuple[np.ndarray, ...]:

@@ -1,13 +1,15 @@
 """What ``make benchmarks`` measures."""
 
+FIVE_SETS = "five-sets"
 REAL_TABLES = {
     f"real-{table.lower()}": table for table in ("Produc", "Cigar", "prison", "USSeatBelts", "Hsb82", "egsingle")
 }
 PAGES = {
     "defence": {
+        FIVE_SETS: "robustness/five_sets.py",
         **{name: f"robustness/real_tables.py {table}" for name, table in REAL_TABLES.items()},
         "empirical-bayes": "robustness/empirical_bayes.py",
-        "topologies": "robustness/topologies.py",
+        "learnt-strength": "robustness/learnt_strength.py",
         "demonstration": "figures/demonstration.py --out docs/images/demonstration.png",
     },
     "guarantees": {
@@ -19,10 +21,7 @@ PAGES = {
     "speed": {
         "growth": "speed/growth.py",
         "lean-ranks": "speed/lean_ranks.py --parts job",
-        "costs": (
-            "speed/costs.py --rounds 400 --graphs torus "
-            '--blocks "joint sparsity" "network lasso" Laplacian "one model for all"'
-        ),
+        "costs": 'speed/costs.py --rounds 400 --graphs torus --blocks "joint sparsity" Laplacian',
     },
     "accuracy": {
         "against-lme4": "accuracy/against_lme4.py",
@@ -30,7 +29,6 @@ PAGES = {
             "accuracy/defaults.py --sets exam synthetic small "
             "--methods alone auto laplacian trace-norm relationship diffusion"
         ),
-        "counts": "accuracy/counts.py",
         "certified": 'effects/certified.py --draws 40 --sites 10 20 100 --lies "shift 3" "shift 2, wide column"',
     },
 }

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks.harness import table
-from benchmarks.runner.catalogue import COMMANDS, REAL_TABLES
+from benchmarks.runner.catalogue import COMMANDS
 from benchmarks.runner.results import Result, read_result, replace_file
-from benchmarks.runner.summaries import SUMMARIES, read_runs
+from benchmarks.runner.summaries import SUMMARIES
 
 MARKED = re.compile(r"<!-- table (\S+) -->\n(?:(?!<!--).)*<!-- end -->", re.DOTALL)
 
@@ -30,8 +30,9 @@ def describe_origin(results: Sequence[Result]) -> str:
 
 def format_block(root: Path, name: str, names_origin: bool) -> str:
     """Return the text between the markers of a measurement or a summary."""
-    results = [read_result(root, one) for one in (REAL_TABLES if name in SUMMARIES else [name])]
-    tables = [SUMMARIES[name](read_runs(root))] if name in SUMMARIES else results[0].tables
+    measurements, summarise = SUMMARIES.get(name, ([name], None))
+    results = [read_result(root, measurement) for measurement in measurements]
+    tables = [summarise(root)] if summarise else results[0].tables
     parts = [table(head, rows) for head, *rows in tables]
     if names_origin:
         parts.append(describe_origin(results))

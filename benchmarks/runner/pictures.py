@@ -1,4 +1,4 @@
-"""The three pictures of the main job, drawn from the stored results."""
+"""The two pictures of the main job, drawn from the stored results."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import LogLocator
 
 from benchmarks.runner.results import Table, read_result
-from benchmarks.runner.summaries import METHODS, find_worst, read_runs
+from benchmarks.runner.summaries import LEARNT, METHODS, find_worst, name_method, read_real_tables
 from dmtl.results.report.figures import COLOURS, RED, new_figure, png
 
 STYLES = {
     "laplacian": {"color": RED, "marker": "v"},
     "laplacian/median": {"color": COLOURS[1], "marker": "^"},
+    LEARNT: {"color": COLOURS[3], "marker": "D"},
     "laplacian/auto": {"color": COLOURS[0], "marker": "o"},
     "empirical-bayes": {"color": COLOURS[2], "marker": "s"},
     "diffusion": {"color": COLOURS[3], "marker": "D"},
@@ -43,29 +44,14 @@ def scale_errors(panels: list[Axes]) -> None:
 
 def draw_shares(runs: pd.DataFrame) -> Figure:
     figure = new_figure(10, 3.8)
-    panels = figure.subplots(1, 3, sharey=True)
+    topologies = runs.loc[runs["method"] != "server", "topology"].unique()
+    panels = figure.subplots(1, len(topologies), sharey=True)
     shares = sorted(runs["share"].unique())
-    for axes, topology in zip(panels, runs["topology"].unique(), strict=True):
-        for method, label in METHODS.items():
+    for axes, topology in zip(panels, topologies, strict=True):
+        for method in METHODS:
             means = [find_worst(runs, method=method, topology=topology, share=share).mean() for share in shares]
-            axes.plot(shares, means, label=label, **STYLES[method])
+            axes.plot(shares, means, label=name_method(method), **STYLES[method])
         axes.set(title=topology, xticks=shares, xlabel="Byzantine ranks, %")
-    scale_errors(panels)
-    return finish_figure(figure, 5)
-
-
-def draw_rounds(runs: pd.DataFrame) -> Figure:
-    figure = new_figure(10, 4)
-    panels = figure.subplots(1, 2, sharey=True)
-    lengths = sorted(runs["rounds"].unique())
-    lines = [(label, method, "ratio", "-") for method, label in METHODS.items()]
-    lines.insert(3, ("the same before personalising", "laplacian/auto", "before personalising", "--"))
-    for axes, share in zip(panels, (0, 20), strict=True):
-        for label, method, column, dashes in lines:
-            means = [find_worst(runs, column, method=method, share=share, rounds=rounds).mean() for rounds in lengths]
-            axes.plot(lengths, means, label=label, linestyle=dashes, **STYLES[method])
-        axes.set(title=f"{share} % Byzantine" if share else "no attack", xscale="log", xlabel="rounds")
-        axes.set_xticks(lengths, map(str, lengths))
     scale_errors(panels)
     return finish_figure(figure, 3)
 
@@ -76,7 +62,7 @@ def draw_growth(table: Table) -> Figure:
     figure = new_figure(10, 3.4)
     for axes, cost in zip(figure.subplots(1, 3), costs.columns[1:], strict=True):
         for program, rows in costs.groupby("program", sort=False):
-            axes.plot(rows["ranks"], rows[cost], label=METHODS.get(program, program), **STYLES[program])
+            axes.plot(rows["ranks"], rows[cost], label=name_method(program), **STYLES[program])
         axes.set(title=f"a rank: {cost}", xscale="log", xlabel="MPI ranks")
         axes.set_xticks(sizes, [f"{size:.0f}" for size in sizes])
         if cost.startswith("sent"):
@@ -89,10 +75,8 @@ def draw_growth(table: Table) -> Figure:
 
 
 def draw_pictures(root: Path) -> None:
-    runs = read_runs(root)
     figures = {
-        "error-by-share.png": draw_shares(runs),
-        "error-by-round.png": draw_rounds(runs),
+        "error-by-share.png": draw_shares(read_real_tables(root)),
         "cost-by-ranks.png": draw_growth(read_result(root, "growth").tables[0]),
     }
     for name, figure in figures.items():

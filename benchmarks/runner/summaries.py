@@ -1,84 +1,141 @@
-"""The tables that summarise the single runs of ``robustness/real_tables.py``."""
+"""The tables that summarise the single runs of ``robustness/five_sets.py`` and ``robustness/real_tables.py``."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
 import pandas as pd
 
-from benchmarks.runner.catalogue import REAL_TABLES
+from benchmarks.runner.catalogue import FIVE_SETS, REAL_TABLES
 from benchmarks.runner.results import Table, read_result
 
 SIX = "six neighbours"
-METHODS = {
-    "laplacian": "laplacian",
-    "laplacian/median": "laplacian --screen median",
-    "laplacian/auto": "laplacian --screen auto",
-    "empirical-bayes": "empirical-bayes",
+ALONE = "local:best=true"
+LEARNT = "laplacian:strength=auto/median"
+METHODS = ("laplacian", "laplacian/median", LEARNT, "laplacian/auto", "empirical-bayes")
+"""The methods that run on the six real tables, each with its screen after a slash."""
+SETS = {
+    "school": "School",
+    "computer-survey": "Survey",
+    "landmine": "Landmine",
+    "parkinsons": "Parkinsons",
+    "wisdm": "WISDM",
 }
-"""The name of a method in the results, and on the command line."""
-ENGLISH = ("method", "no attack", "20 % Byzantine", "40 % Byzantine")
-CHINESE = ("方法", "无攻击", "20 % 拜占庭节点", "40 % 拜占庭节点")
+ENGLISH = {
+    "one model": "one model for all",
+    "server": "a server with all rows",
+    "attacked": "… with 20 % Byzantine",
+}
+CHINESE = {
+    "method": "方法",
+    "worst draw": "最差抽样",
+    "one model": "所有任务共用一个模型",
+    "server": "拥有全部样本的服务器",
+    "attacked": "… 有 20 % 拜占庭节点",
+}
 
 
-def read_runs(root: Path) -> pd.DataFrame:
-    """Return a row for each stored run."""
-    frames = []
-    for name, table in REAL_TABLES.items():
-        head, *rows = read_result(root, name).tables[0]
-        frames.append(pd.DataFrame(rows, columns=head).assign(table=table))
-    types = {"share": int, "rounds": int, "ratio": float, "before personalising": float}
-    return pd.concat(frames, ignore_index=True).astype(types)
+def name_method(method: str) -> str:
+    """Return a method and its screen as on the command line."""
+    return method.replace("/", " --screen ")
 
 
-def find_worst(runs: pd.DataFrame, column: str = "ratio", **selection: object) -> pd.Series:
-    """Return the ratio of each draw under its worst attack, by default in the longest runs with six neighbours."""
-    for key, value in ({"topology": SIX, "rounds": runs["rounds"].max()} | selection).items():
-        runs = runs[runs[key] == value]
-    return runs.fillna(float("inf")).groupby(["table", "seed"])[column].max()
+def label_method(method: str, words: dict[str, str] = ENGLISH) -> str:
+    return words.get(method, f"`{name_method(method)}`")
 
 
-def format_cell(runs: pd.DataFrame, column: str = "ratio", **selection: object) -> str:
+def format_ratio(ratio: float) -> str:
+    return f"{ratio:.2f}" if ratio < 10 else f"{ratio:.3g}"
+
+
+def format_draws(ratios: pd.Series) -> str:
     """Return the mean over the draws, and in brackets the worst one."""
-    ratios = find_worst(runs, column, **selection)
-    mean, worst = (f"{ratio:.2f}" if ratio < 10 else f"{ratio:.3g}" for ratio in (ratios.mean(), ratios.max()))
-    return f"{mean} ({worst})"
+    return f"{format_ratio(ratios.mean())} ({format_ratio(ratios.max())})"
 
 
-def list_methods(runs: pd.DataFrame, **selection: object) -> Table:
-    """Return a row for each method, with a cell for each Byzantine share."""
-    return [
-        [f"`{label}`", *(format_cell(runs, method=method, share=share, **selection) for share in (0, 20, 40))]
-        for method, label in METHODS.items()
-    ]
+def find_worst(runs: pd.DataFrame, **selection: object) -> pd.Series:
+    """Return the ratio of each draw under its worst attack. A run without a ratio counts as infinitely bad."""
+    for key, value in selection.items():
+        runs = runs[runs[key] == value]
+    return runs["ratio"].fillna(float("inf")).groupby([runs["set"], runs["seed"]]).max()
 
 
-def tabulate_headline(runs: pd.DataFrame, head: tuple[str, ...] = ENGLISH) -> Table:
-    return [list(head), *list_methods(runs)]
+def format_cell(runs: pd.DataFrame, **selection: object) -> str:
+    return format_draws(find_worst(runs, **selection))
 
 
-def tabulate_by(runs: pd.DataFrame, key: str) -> Table:
-    rows = [[value, *row] for value in runs[key].unique() for row in list_methods(runs, **{key: value})]
-    return [[key, *ENGLISH], *rows]
+def read_five_sets(root: Path) -> pd.DataFrame:
+    """Return a row for each stored run of the five sets, with its error over that of learning alone."""
+    head, *rows = read_result(root, FIVE_SETS).tables[0]
+    runs = pd.DataFrame(rows, columns=head).astype({"error": float})
+    is_alone = runs["method"] == ALONE
+    errors_alone = runs["error"].where(is_alone).groupby([runs["set"], runs["seed"]]).transform("first")
+    return runs.assign(ratio=runs["error"] / errors_alone)[~is_alone]
 
 
-def tabulate_rounds(runs: pd.DataFrame) -> Table:
-    lengths = sorted(runs["rounds"].unique())
-    lines = [(f"`{label}`", method, "ratio") for method, label in METHODS.items()]
-    lines.insert(3, ("the same before personalising", "laplacian/auto", "before personalising"))
-    rows = [["Byzantine", "method", *(f"{rounds} rounds" for rounds in lengths)]]
-    for share in (0, 20):
-        for label, method, column in lines:
-            cells = (format_cell(runs, column, method=method, share=share, rounds=rounds) for rounds in lengths)
-            rows.append([f"{share} %", label, *cells])
+def tabulate_headline(root: Path, words: dict[str, str] = ENGLISH) -> Table:
+    """Return the mean ratio of each method on each set, without an attack and under the worst one."""
+    runs = read_five_sets(root)
+    rows = [[words.get(title, title) for title in ("method", *SETS.values(), "worst draw")]]
+    for (method, is_attacked), group in runs.groupby([runs["method"], runs["attack"] != "none"], sort=False):
+        ratios = find_worst(group)
+        cells = [*(ratios[name].mean() for name in SETS), ratios.max()]
+        rows.append([words["attacked"] if is_attacked else label_method(method, words), *map(format_ratio, cells)])
     return rows
 
 
-SUMMARIES = {
-    "headline": tabulate_headline,
-    "headline-zh": partial(tabulate_headline, head=CHINESE),
-    "by-topology": partial(tabulate_by, key="topology"),
-    "by-table": partial(tabulate_by, key="table"),
-    "by-round": tabulate_rounds,
+def tabulate_attacks(root: Path) -> Table:
+    """Return the ratios under each attack, and the use of Byzantine messages over that of honest ones."""
+    rows = [["method or attack", *SETS.values(), "use"]]
+    for (method, attack), runs in read_five_sets(root).groupby(["method", "attack"], sort=False):
+        cells = [format_cell(runs, set=name) for name in SETS]
+        if attack == "none":
+            rows.append([f"**{label_method(method)}**", *cells, ""])
+        else:
+            byzantine, honest = (pd.to_numeric(runs[column]).mean() for column in ("Byzantine used", "honest used"))
+            rows.append([f"`{attack}`", *cells, f"{byzantine / honest:.1f}"])
+    return rows
+
+
+def read_real_tables(root: Path) -> pd.DataFrame:
+    """Return a row for each stored run of the six real tables."""
+    frames = []
+    for name, table in REAL_TABLES.items():
+        head, *rows = read_result(root, name).tables[0]
+        frames.append(pd.DataFrame(rows, columns=head).assign(set=table))
+    return pd.concat(frames, ignore_index=True).astype({"share": int, "ratio": float})
+
+
+def tabulate_methods(root: Path) -> Table:
+    """Return a row for each method with six neighbours, and a column for each Byzantine share."""
+    runs = read_real_tables(root)
+    rows = [
+        ["method", "no attack", "20 % Byzantine", "40 % Byzantine"],
+        [label_method("server"), format_cell(runs, method="server"), "", ""],
+    ]
+    for method in METHODS:
+        cells = (format_cell(runs, method=method, topology=SIX, share=share) for share in (0, 20, 40))
+        rows.append([label_method(method), *cells])
+    return rows
+
+
+def tabulate_tables(root: Path) -> Table:
+    """Return the mean ratios on each table without an attack."""
+    runs = read_real_tables(root).query("share == 0 and topology in ('none', @SIX)")
+    rows = [["method", *REAL_TABLES.values()]]
+    for method in ("server", "laplacian/auto", "empirical-bayes"):
+        ratios = find_worst(runs, method=method)
+        rows.append([label_method(method), *(format_ratio(ratios[name].mean()) for name in REAL_TABLES.values())])
+    return rows
+
+
+SUMMARIES: dict[str, tuple[Iterable[str], Callable[[Path], Table]]] = {
+    "headline": ([FIVE_SETS], tabulate_headline),
+    "headline-zh": ([FIVE_SETS], partial(tabulate_headline, words=CHINESE)),
+    "by-attack": ([FIVE_SETS], tabulate_attacks),
+    "by-method": (REAL_TABLES, tabulate_methods),
+    "by-table": (REAL_TABLES, tabulate_tables),
 }
+"""For each summary, the measurements that it reads and the function that makes it."""
